@@ -107,33 +107,47 @@ class Slot:
     @property
     def state(self) -> int: ...
     @property
-    def purse(self) -> int: ...
+    def purse(self) -> int:
+        """The process's spendable balance, in credits."""
     @property
-    def escrow(self) -> int: ...
+    def escrow(self) -> int:
+        """Credits currently reserved to pay for a CPU time slice."""
     @property
-    def bond(self) -> int: ...
+    def bond(self) -> int:
+        """Credits set aside to pay for freeing memory (the erasure tax) on exit."""
     @property
-    def funded(self) -> int: ...
+    def funded(self) -> int:
+        """Total credits paid into the process's spendable balance."""
     @property
-    def burned(self) -> int: ...
+    def burned(self) -> int:
+        """Total credits spent on process energy."""
     @property
-    def premium(self) -> int: ...
+    def premium(self) -> int:
+        """Total credits paid above the base price of one credit per microjoule."""
     @property
-    def rent(self) -> int: ...
+    def rent(self) -> int:
+        """Total credits spent on memory rent and base rent."""
     @property
-    def tax(self) -> int: ...
+    def tax(self) -> int:
+        """Total credits charged for freeing memory (erasure tax)."""
     @property
-    def sent(self) -> int: ...
+    def sent(self) -> int:
+        """Total credits sent to other processes."""
     @property
-    def returned(self) -> int: ...
+    def returned(self) -> int:
+        """Credits returned on exit."""
     @property
-    def stake(self) -> int: ...
+    def stake(self) -> int:
+        """Credits held as collateral for predictions that have not been scored yet."""
     @property
-    def staked(self) -> int: ...
+    def staked(self) -> int:
+        """Total credits transferred to the ledger as collateral for predictions."""
     @property
-    def energy_uj(self) -> int: ...
+    def energy_uj(self) -> int:
+        """Metered process energy in µJ."""
     @property
-    def uncollected_uj(self) -> int: ...
+    def uncollected_uj(self) -> int:
+        """Metered energy that the process could not pay for, in µJ."""
     @property
     def rent_unpaid(self) -> int: ...
     @property

@@ -6,7 +6,7 @@ from itertools import islice
 from pathlib import Path
 from random import Random
 
-from maxwell.cluster.core.placement import choose_node
+from maxwell.cluster.core.assignment import choose_node
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import NodeRow
 from maxwell.cluster.http.job_registration import spread_out

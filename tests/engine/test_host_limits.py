@@ -8,7 +8,6 @@ from contextlib import ExitStack
 import pytest
 
 from maxwell.config.schema import DirConfig
-from maxwell.engine.core import host_usage
 from maxwell.engine.core.process_reports import process_view
 from maxwell.engine.subsystems import host_limits
 from maxwell.runtimes.command.fork_client import ForkClient, ForkedSupervisor
@@ -106,7 +105,7 @@ def test_repeated_start_keeps_the_input_that_was_already_sent(node, refuse, monk
 
 
 def test_jobs_wait_unfunded_at_a_cgroup_limit_but_not_during_a_shutdown(node, monkeypatch):
-    monkeypatch.setattr(host_usage, "task_limits", lambda: [(90, 100)])
+    monkeypatch.setattr(host_limits, "task_limits", lambda: [(90, 100)])
     holder, entry = start_holder(node), node.start("hello")
     assert "pids.max" in entry.waits.shortage
     node.engine.placement.is_draining = True
@@ -131,6 +130,6 @@ def test_only_modules_that_need_descriptors_wait_for_a_full_cell(node, monkeypat
 def test_process_limit_of_an_unprivileged_user_is_foreseen():
     def shortages():
         resource.setrlimit(resource.RLIMIT_NPROC, (8, 8))
-        return host_usage.host_shortage(descriptors=0, tasks=6)
+        return host_limits.host_shortage(descriptors=0, tasks=6)
 
     assert as_nobody(shortages) == "the limit of 8 processes (ulimit -u)"

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from maxwell.client import requests
 from maxwell.cluster.jobs.remote_top_up import RemoteTopUps
-from maxwell.engine.subsystems.guest_api.status import usage_fields
+from maxwell.engine.subsystems.guest_api.routes import usage_fields
 from maxwell.node import event_loop
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import Loop

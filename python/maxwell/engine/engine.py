@@ -18,11 +18,10 @@ from maxwell.engine.core.driver import driver_name
 from maxwell.engine.core.job import NEW_JOB, Job
 from maxwell.engine.core.judged_exits import apply_judge
 from maxwell.engine.core.process_reports import process_record
-from maxwell.engine.core.process_state import MOVED, ProcessEntry
+from maxwell.engine.core.process_state import MOVED, TREND_NS, ProcessEntry
 from maxwell.engine.core.spending_limits import apply_limits
 from maxwell.engine.core.start_gate import StartGate
 from maxwell.engine.core.subsystem_interface import Subsystem, UsageStore
-from maxwell.engine.core.usage_trend import TREND_NS
 from maxwell.engine.core.working_balance import WorkingBalance, working_balance
 from maxwell.errors import GuestError
 from maxwell.records.run_metrics import exit_event_fields

@@ -1,14 +1,20 @@
-"""The `regex` resolver, which rewards improvements of a number in a process's output."""
+"""The `regex` resolver, which rewards improvements of a number in a process's output.
+
+With `score = "ratio"`, it rewards the size of each improvement; see `RatioResolver`.
+"""
 
 from __future__ import annotations
 
+import hashlib
+from decimal import Decimal
 from fractions import Fraction
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from maxwell.config.result_verifier_options import parse_decimal, parse_regex_options
 from maxwell.errors import LedgerError
+from maxwell.market.fixed_point_math import ratio_bits_q32
 from maxwell.market.resolver_interface import ResolverState, Verdict
-from maxwell.market.result_scoring import ResultScore, SuccessRates
+from maxwell.market.result_scoring import Improvement, ResultScore, SuccessRates
 from maxwell.util.fixed_point import ONE
 
 if TYPE_CHECKING:
@@ -16,12 +22,12 @@ if TYPE_CHECKING:
 
     from maxwell.config.result_verifier_options import RegexOptions
 
-
 REGEX_SECONDS_MAX: Final = 0.05
 """Timeout for one regex search. A line that times out earns nothing."""
 REGEX_SECONDS_DETERMINISTIC: Final = 5.0
 """Timeout for one regex search in deterministic mode, where a timeout fails the run."""
 NO_RESULT: Final = Verdict(accepted=False, why="not a result", silent=True)
+_NOT_POSITIVE: Final = Verdict(accepted=False, why='score = "ratio" requires a positive number')
 
 
 class MatchedNumber(NamedTuple):
@@ -167,3 +173,53 @@ class RegexResolver(ResolverState):
         if best is None or is_result:
             self._set_best(process, value)
         return Verdict(accepted=True, worth=worth) if is_result else NO_RESULT
+
+
+class RatioResolver(ResolverState):
+    """Accepts numbers that improve on the best of all processes, and scores the ratio in bits.
+
+    The scores of consecutive improvements add up exactly to the score of a single step over the
+    same range. The best value starts at the `baseline` option. Without that option, the first
+    number sets it and earns nothing. Zero and negative numbers are rejected.
+    """
+
+    def __init__(self, options: RegexOptions, *, what: str, deterministic: bool = False) -> None:
+        super().__init__()
+        self.streams = options.streams
+        self._matcher = NumberMatcher(options, what=what, deterministic=deterministic)
+        self._best = options.baseline
+        # A stored value does not apply if the operator has since changed the metric.
+        metric = f"{options.down} {options.pattern.pattern}".encode()
+        self._key = f"best:{hashlib.sha256(metric).hexdigest()[:16]}"
+
+    def recall(self, known: Mapping[str, str]) -> None:
+        """Restores the best value, unless the baseline is better."""
+        stored = known.get(self._key)
+        if stored is not None and (
+            self._best is None or self._matcher.gain(_value(stored), _value(self._best)) > 0
+        ):
+            self._best = stored
+
+    def judge(self, process: int | str, line: str) -> Verdict:
+        """Accepts a line whose number improves on the best value by `min_step`."""
+        found = self._matcher.search(process, line)
+        if isinstance(found, Verdict):
+            return found
+        if found.value <= 0:
+            return _NOT_POSITIVE
+        previous = self._best
+        if previous is not None and not self._matcher.improves(found.value, _value(previous)):
+            return NO_RESULT
+        self._best = found.text
+        self._record_change(self._key, found.text)
+        if previous is None:
+            return NO_RESULT
+        score = ResultScore(
+            bits_q32=ratio_bits_q32(_value(previous), found.value),
+            improvement=Improvement(previous, found.text),
+        )
+        return Verdict(accepted=True, worth=score)
+
+
+def _value(text: str) -> Fraction:
+    return Fraction(Decimal(text))

@@ -44,7 +44,7 @@ def build_resolver(
 
         return PrimeResolver(options, what=what)
     if is_ratio_scored(resolver, options):
-        from maxwell.market.ratio_resolver import RatioResolver
+        from maxwell.market.regex_resolver import RatioResolver
 
         parsed = parse_regex_options(options, what=what)
         return RatioResolver(parsed, what=what, deterministic=deterministic)

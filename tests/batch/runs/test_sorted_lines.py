@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from maxwell.batch.runs.sorted_lines import SortedLines
+from maxwell.batch.runs.result_files import SortedLines
 from maxwell.records.run_files import RunFiles
 
 

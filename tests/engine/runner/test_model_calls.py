@@ -290,7 +290,7 @@ def test_energy_or_spend_limit_ends_the_run(
 def test_retrying_after_exhaustion_is_terminated(
     provider: ConstantUsage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("maxwell.engine.drivers.model_calls.finishing_time.REFUSED_NS", 100_000_000)
+    monkeypatch.setattr("maxwell.engine.drivers.model_calls.retries.REFUSED_NS", 100_000_000)
     code = OPENAI + dedent("""
         import time
         while True:

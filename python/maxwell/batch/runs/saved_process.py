@@ -110,7 +110,7 @@ class SavedProcess:
                 yield item
 
     def transcript(self, *, on_gap: Callable[[str], object] = warnings.warn) -> Iterator[Exchange]:
-        from maxwell.batch.runs.saved_transcripts import batch_transcript, job_transcript
+        from maxwell.batch.runs.saved_calls import batch_transcript, job_transcript
         from maxwell.records.call_list import CallGap
 
         if (status := self.info()).batch:

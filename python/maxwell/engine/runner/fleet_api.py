@@ -8,18 +8,18 @@ Example:
 
 from __future__ import annotations
 
-from contextlib import ExitStack
+import sys
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self, TypeAlias
 
 from maxwell.config import parse_fleet, parse_node, process_name
 from maxwell.config.table_reader import Source
 from maxwell.engine.runner.fleet import OnOutput, OnView, execute_fleet
-from maxwell.engine.runner.progress_bar import is_interactive, progress_bar
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Generator, Mapping, Sequence
 
     from maxwell.config import FleetConfig
     from maxwell.engine.runner.loop import FleetRunner
@@ -392,3 +392,31 @@ class Hypervisor:
 
     def __exit__(self, *_: object) -> None:
         self._closed = True
+
+
+def is_interactive() -> bool:
+    return sys.stderr.isatty() or "ipykernel" in sys.modules
+
+
+@contextmanager
+def progress_bar() -> Generator[OnView]:
+    """Shows the bar and yields the callback that updates it."""
+    from rich.console import Console
+    from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
+
+    from maxwell.units import format_energy, format_power
+
+    columns = (TextColumn("{task.description}"), BarColumn(), TimeElapsedColumn())
+    with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
+        task = progress.add_task("starting", total=None)
+
+        def show(view: NodeView) -> None:
+            alive = sum(process.outcome is None for process in view.processes)
+            text = (
+                f"{alive} of {len(view.processes)} running, {format_power(view.power_mw)}, "
+                f"{format_energy(view.energy.processes)}, price {view.price_ppm / 1e6:.2f}"
+            )
+            total = None if view.duration_ns is None else view.duration_ns / 1e9
+            progress.update(task, description=text, total=total, completed=view.elapsed_ns / 1e9)
+
+        yield show

@@ -177,6 +177,7 @@ class Gateway:
         self._has_socket = has_socket
         self._owner = owner or PurseOwner()
         self.inbox: list[ToOwner | None] = []
+        """Messages that the job has yet to handle. None means that its worker has exited."""
         self.listener: socket.socket | None = None
         self._socket_directory: Path | None = None
         self._close_by: float | None = None

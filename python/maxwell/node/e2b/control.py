@@ -15,12 +15,13 @@ from starlette.responses import Response
 from maxwell.node.e2b.bodies import read_integer, read_json, timestamp
 from maxwell.node.e2b.creation import TIMEOUT_S, NewSandbox, Seconds, kill_sandbox
 from maxwell.node.e2b.errors import E2bError, invalid, unsupported
-from maxwell.node.e2b.metrics import sample_metrics
+from maxwell.node.e2b.guest_commands import run_command
 from maxwell.node.e2b.network import NetworkRules, read_rules
 from maxwell.node.e2b.restarts import ensure_running
 from maxwell.node.e2b.sandbox import find_sandbox, list_sandboxes
 from maxwell.node.http.responses import json_response
 from maxwell.records.api import models as api
+from maxwell.records.api.exec_models import ExecRequest
 from maxwell.runtimes.outbound.egress_rules import ALL_TRAFFIC
 from maxwell.util.ip_classification import parse_ip
 
@@ -42,6 +43,12 @@ ENVD_VERSION: Final = "0.6.4"
 """The version of E2B's guest daemon whose features the endpoint has. SDKs check it."""
 PAGE_MAX: Final = 100
 _NO_MEMORY: Final = "a pause or resumption without memory (keep_memory=False)"
+_METRICS_SCRIPT: Final = (
+    "cd /sys/fs/cgroup/command && cpu() { read _ used < cpu.stat; read up _ < /proc/uptime; "
+    "echo $used ${up%.*}${up#*.}; } && cpu && sleep 0.25 && cpu && cat memory.current && "
+    "sed -n 's/^file //p' memory.stat && stat -f -c '%S %b %f' /"
+)
+_METRICS_COUNT: Final = 9
 
 
 class _Timeout(msgspec.Struct, frozen=True):
@@ -289,3 +296,26 @@ def port_domain(host: str) -> str:
     if (address := parse_ip(name.strip("[]"))) is not None and address.is_loopback:
         name = "localhost"
     return name.removeprefix("api.") + (port and f":{port}")
+
+
+async def sample_metrics(sandbox: Sandbox, now_s: int) -> dict[str, object]:
+    """Returns one of E2B's metric records; raises `E2bError`."""
+    request = ExecRequest(command=["/bin/sh", "-c", _METRICS_SCRIPT], timeout_ms=30_000)
+    outcome = await run_command(sandbox, request)
+    numbers = [int(text) for text in re.findall(r"\d{1,18}", outcome.output)]
+    if outcome.exit_code or len(numbers) != _METRICS_COUNT:
+        message = f"failed to read the sandbox's metrics: {outcome.output[:200]}"
+        raise E2bError(HTTPStatus.INTERNAL_SERVER_ERROR, message)
+    first_us, first_cs, last_us, last_cs, memory, cache, block_bytes, blocks, free = numbers
+    capacity_us = max(1, last_cs - first_cs) * 10_000 * sandbox.settings.cores
+    return {
+        "timestamp": timestamp(now_s * 1_000),
+        "timestampUnix": now_s,
+        "cpuCount": sandbox.settings.cores,
+        "cpuUsedPct": min(100.0, round(100 * (last_us - first_us) / capacity_us, 1)),
+        "memUsed": memory - cache,
+        "memCache": cache,
+        "memTotal": sandbox.settings.memory_max_bytes,
+        "diskUsed": (blocks - free) * block_bytes,
+        "diskTotal": blocks * block_bytes,
+    }

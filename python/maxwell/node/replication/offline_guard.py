@@ -7,19 +7,24 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.config.account_names import split_account
 from maxwell.market.daily_limits import DAY_S
-from maxwell.node.replication.call_shares import dollars_fit, energy_fits, is_below
+from maxwell.node.replication.offline_shares import total_key
 from maxwell.node.rpc.ledger_messages import OWN
 from maxwell.node.rpc.messages import DEFAULT_ACCOUNT
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Callable, Collection
+    from typing import TypeAlias
 
-    from maxwell.config import ProcessConfig
+    from maxwell.config import AssignedJob, ProcessConfig
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.market.ledger import Ledger
     from maxwell.node.replication.floor_tracker import FloorTracker
+    from maxwell.node.replication.offline_shares import Floor
     from maxwell.node.services.accounts import AccountManager
     from maxwell.records.energy_cost_pair import Amount
+
+    _FloorOf: TypeAlias = Callable[[str], Floor | None]
 
 PAUSED_WARNING: Final = (
     "paused until this node reaches the cluster, because another node may have taken over the rest "
@@ -128,3 +133,36 @@ class OfflineGuard:
 def _warn_until_exit(entry: ProcessEntry) -> None:
     entry.warnings.append(PAUSED_WARNING)
     entry.funds.warning_conditions[PAUSED_WARNING] = lambda: entry.exit_status is None
+
+
+def dollars_fit(ledger: Ledger, floor_of: _FloorOf, job: AssignedJob, microusd: int) -> bool:
+    """Returns whether a job's grants, daily limit and total can spare `microusd`."""
+    grants, daily = ledger.grants, ledger.daily_limits
+    payer = grants.payer_of(job.account)
+    rests = {name: grants.own_remaining_microusd(name) for name in grants.ancestry(job.account)}
+    rests[payer] = daily.remaining_microusd(payer)
+    rests[total_key(job.cluster_batch)] = ledger.batch_totals.remaining_microusd(job.cluster_batch)
+    for name, rest in rests.items():
+        if rest is None:
+            continue
+        floor, today = floor_of(name), int(daily.clock()) // DAY_S
+        if floor is None or is_below(rest, microusd, floor.microusd_on(today)):
+            return False
+    return True
+
+
+def energy_fits(ledger: Ledger, floor_of: _FloorOf, account: str, credits: int) -> bool:
+    """Returns whether an account's balance and its grants' energy limits can spare `credits`."""
+    grants = ledger.grants
+    for name in grants.ancestry(account):
+        floor = floor_of(name)
+        if floor is None or is_below(grants.own_remaining_uj(name), credits, floor.limit_uj):
+            return False
+    root = ledger.dollar_payers.source_of(grants.root_account(account))
+    floor, free = floor_of(root), ledger.held(root) - ledger.held_remotely[root]
+    return floor is not None and not is_below(free, credits, floor.credits)
+
+
+def is_below(limit: int | None, used: int, floor: int) -> bool:
+    """Returns whether a limit is set, and `used` leaves less than `floor` of it."""
+    return limit is not None and max(0, limit - used) < floor

@@ -13,21 +13,32 @@ from typing import TYPE_CHECKING, Final, get_args
 
 from msgspec.structs import replace
 
+from maxwell.config.job_names import unqualified_name
 from maxwell.energy.model import Provenance
 from maxwell.engine.core.process_reports import reported_state
 from maxwell.engine.job_status import process_status
+from maxwell.market.grants.token import PREFIX
 from maxwell.records.api.daily_usage import Used
-from maxwell.records.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsSnapshot
+from maxwell.records.api.metrics_snapshot import (
+    AccountMetrics,
+    CommitMetrics,
+    DollarLimit,
+    MetricsSnapshot,
+)
 from maxwell.records.states import Outcome, ProcessState
 from maxwell.units import format_power
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+
+    from maxwell.config import ProcessConfig
     from maxwell.energy import NodeReading
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.market.ledger import Ledger
     from maxwell.node.storage.database import Store
+    from maxwell.node.storage.state import GrantRow
     from maxwell.node.storage.usage import UsageTracker
-    from maxwell.records.api.metrics_snapshot import DollarLimit
     from maxwell.records.api.models import Node
     from maxwell.records.run_metrics import ProcessRecord
 
@@ -165,3 +176,51 @@ def status_line(engine: AuctionEngine, problem: str = "") -> str:
     if engine.cell_pool.ejection_reason is not None:
         line += "; kernel scheduler ejected, using the freezer"
     return line
+
+
+def dollar_limits(
+    ledger: Ledger,
+    *,
+    accounts: Iterable[str],
+    grants: Mapping[str, GrantRow],
+    batches: Iterable[ProcessConfig],
+) -> list[DollarLimit]:
+    """Returns the limits of those that have one."""
+    return [*_accounts(ledger, accounts), *_grants(ledger, grants), *_batches(ledger, batches)]
+
+
+def _accounts(ledger: Ledger, names: Iterable[str]) -> Iterator[DollarLimit]:
+    for name in names:
+        if (limit := ledger.daily_limits.limit_microusd(name)) is not None:
+            yield DollarLimit(
+                kind="account",
+                labels={"account": name},
+                limit_microusd=limit,
+                left_microusd=ledger.daily_limits.unspent_microusd(name),
+            )
+
+
+def _grants(ledger: Ledger, rows: Mapping[str, GrantRow]) -> Iterator[DollarLimit]:
+    for name, row in rows.items():
+        if (limit := ledger.grants[name].cost_microusd) is not None:
+            labels = {"grant": name.removeprefix(PREFIX), "holder": row.holder}
+            yield DollarLimit(
+                kind="grant",
+                labels=labels | {"account": row.payer},
+                limit_microusd=limit,
+                left_microusd=max(0, ledger.grants.remaining_microusd(name) or 0),
+            )
+
+
+def _batches(ledger: Ledger, configs: Iterable[ProcessConfig]) -> Iterator[DollarLimit]:
+    totals = ledger.batch_totals
+    for config in configs:
+        if (limit := totals.limit_microusd(config.name)) is not None:
+            withheld = totals.withheld_microusd.get(config.name, 0)
+            yield DollarLimit(
+                kind="batch",
+                # Two grants may each have a batch with one name.
+                labels={"batch": unqualified_name(config.name), "account": config.account},
+                limit_microusd=limit,
+                left_microusd=max(0, limit - totals.spent_microusd(config.name) - withheld),
+            )

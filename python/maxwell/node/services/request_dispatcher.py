@@ -19,7 +19,7 @@ from maxwell.errors import (
 )
 from maxwell.node.rpc import batch_messages, ledger_messages, messages, reward_messages
 from maxwell.node.services.accounts import credit_supply
-from maxwell.node.services.dollar_limits import dollar_limits
+from maxwell.node.services.metrics import dollar_limits
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

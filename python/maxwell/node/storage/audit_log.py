@@ -16,24 +16,28 @@ from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
 from maxwell.config.job_names import unqualified_name
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.subsystems.receipts import identity_of, receipt_values
+from maxwell.errors import MaxwellError
 from maxwell.market.receipts.cbor import encode
 from maxwell.market.receipts.key import run_signer
-from maxwell.market.receipts.last_hash_lookup import last_statement_hash
 from maxwell.market.receipts.log_segment_signatures import BatchState
-from maxwell.market.receipts.node_writer import ChainRow, LogPosition, NodeReceiptWriter
+from maxwell.market.receipts.node_writer import NO_HASH, ChainRow, LogPosition, NodeReceiptWriter
 from maxwell.market.receipts.receipt import decode_receipt
+from maxwell.market.receipts.store import read_file, read_items
 from maxwell.node.storage.recovery import lost_receipt_values
 from maxwell.node.storage.result_signer import ResultSigner
 from maxwell.records.events import event_line
 from maxwell.records.exit_status import NODE_CRASH
 from maxwell.records.node_clock import NodeClock
 from maxwell.records.outbox import Outbox
+from maxwell.records.run_directory import RECEIPTS_FILE
 from maxwell.records.segments import (
+    SEAL_FILE,
     LogChunk,
     RetentionPolicy,
     SegmentFiles,
     list_segments,
     prune_segments,
+    segment_name,
 )
 from maxwell.units import NS_PER_S
 from maxwell.version import __version__
@@ -442,3 +446,19 @@ class AuditLog(Accounting):
         self._positions[0] = position
         self._changed()
         self._next_batch()
+
+
+def last_statement_hash(directory: Path, segment: int) -> bytes:
+    """Returns the SHA-256 of a log segment's last complete signed record, or zeros if none."""
+    segment_dir = directory / segment_name(segment)
+    try:
+        return sha256((segment_dir / SEAL_FILE).read_bytes()).digest()
+    except OSError:
+        pass
+    last = NO_HASH
+    try:
+        for item in read_items(read_file(segment_dir / RECEIPTS_FILE), what=RECEIPTS_FILE):
+            last = sha256(item.statement).digest()
+    except MaxwellError:
+        pass  # the file is truncated, missing or invalid
+    return last

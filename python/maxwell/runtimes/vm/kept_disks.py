@@ -23,9 +23,11 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from maxwell.runtimes.vm.disk.retention_clock import update_clock
+from maxwell.records.node_clock import ClockState, NodeClock
 from maxwell.runtimes.vm.storage import vm_directory
+from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.file_locks import is_locked
+from maxwell.util.user_file_io import put_file
 
 RETENTION_DAYS: Final = 7
 GROUP_DISKS_MAX: Final = 8
@@ -207,3 +209,20 @@ def _keep(path: Path) -> bool:
     with suppress(OSError):
         path.parent.with_name(_SWEPT).unlink()
     return True
+
+
+def update_clock(disks: Path) -> NodeClock:
+    """Returns the clock of a directory of disks, and saves its current reading if possible.
+
+    Without a usable history, all ages start now. Concurrent writers see the same clocks, so any of
+    them may win.
+    """
+    path, state = disks.with_suffix(".clock"), ClockState.at(0)
+    with suppress(OSError, ValueError, msgspec.MsgspecError):
+        if (saved := msgspec.json.decode(path.read_bytes(), type=ClockState)).periods:
+            state = saved
+    clock = NodeClock(SYSTEM_CLOCK, state)
+    clock.settle()
+    with suppress(OSError):
+        put_file(path, msgspec.json.encode(clock.state))
+    return clock

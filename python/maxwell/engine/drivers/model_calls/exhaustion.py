@@ -6,10 +6,9 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.job_funds import SHUTDOWN_DIVISOR
 from maxwell.engine.core.spending_limits import out_of_funds
-from maxwell.engine.drivers.model_calls.finishing_time import FinishingTime
 from maxwell.engine.drivers.model_calls.refusals import refused_call
 from maxwell.engine.drivers.model_calls.refused_loop import RefusedLoop, loop_refusal
-from maxwell.engine.drivers.model_calls.retries import CpuTime, FutileRetries
+from maxwell.engine.drivers.model_calls.retries import CpuTime, FinishingTime, FutileRetries
 from maxwell.gateway.engine.funds.insufficient_funds_message import refusal_text
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.exit_status import ExitStatus

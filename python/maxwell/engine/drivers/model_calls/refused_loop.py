@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.engine.drivers.model_calls.finishing_time import FinishingTime
-from maxwell.engine.drivers.model_calls.retries import FutileRetries
+from maxwell.engine.drivers.model_calls.retries import FinishingTime, FutileRetries
 from maxwell.gateway.shared.conversation_state import CONVERSATIONS_MAX
 from maxwell.records.exit_status import ExitStatus
 from maxwell.units import NS_PER_S

@@ -13,7 +13,6 @@ from maxwell.runtimes.vm.images.apt import Apt
 from maxwell.runtimes.vm.images.apt_sources import source_files
 from maxwell.runtimes.vm.images.chroot import run_in_tree
 from maxwell.runtimes.vm.images.erofs import pack_image
-from maxwell.runtimes.vm.images.guest_settings import GUEST_SETTINGS
 from maxwell.runtimes.vm.images.image_file import ImageConfig
 from maxwell.runtimes.vm.images.kernel import KERNEL_VARIABLE, cached_kernel
 from maxwell.runtimes.vm.images.names import CODING_NAME, INTERPRETER_NAME, require_name
@@ -79,6 +78,17 @@ _CONFIGURATION: Final = {
 _FIRST_PACKAGES: Final = ("base-passwd", "mawk", "base-files", "dpkg", "libc6")
 """The other essential packages need these to be configured, in this order."""
 _CLEAN_UP: Final = "rm -rf /var/log/*.log /var/cache/debconf/*-old /var/lib/dpkg/*-old /tmp/*"
+GUEST_SETTINGS: Final = {
+    "etc/ssh/ssh_config.d/maxwell.conf": b"Match host *,!localhost,!127.0.0.1,!::1 "
+    b'exec "printenv https_proxy"\n'
+    b"    ProxyCommand nc.openbsd -X connect -x ${https_proxy#http://} %h %p\n",
+    # The proxy serves one request per connection.
+    "etc/apt/apt.conf.d/90maxwell": b'Acquire::http::Pipeline-Depth "0";\n'
+    b'Acquire::Languages "none";\nAPT::Get::Assume-Yes "true";\n',
+    "etc/gitconfig": b"[user]\n\tname = Maxwell\n\temail = user@maxwell.invalid\n",
+    "etc/sudoers.d/maxwell": b'Defaults env_keep += "http_proxy https_proxy no_proxy HTTP_PROXY '
+    b'HTTPS_PROXY NO_PROXY PIP_* DEBIAN_FRONTEND"\n',
+}
 
 
 def build_image(
