@@ -117,7 +117,8 @@ def test_next_kernel_pays_for_no_finished_attempt(tmp_path, end):
         outputs = notebook.run(RESUME)
         rows = json.loads("".join(part["text"] for part in notebook.run(EXPORT)["stream"]))
 
-    assert Counter(call.marker for call in provider.traffic.log) == {"a": 2, "b": 2, "c": 4}
+    # The interrupted attempts at `c` reuse their replies.
+    assert Counter(call.marker for call in provider.traffic.log) == {"a": 2, "b": 2, "c": 2}
     assert sum(row["cost_microusd"] for row in rows) == provider.invoice.total_microusd
     assert {(row["id"], row["model"], row["score"]) for row in rows} == {
         (task, model, "unsolved" if task == "b" else "solved")

@@ -170,7 +170,8 @@ def test_replaced_judging_is_billed_but_neither_estimated_nor_compared(run):
     agent = (sys.executable, "ask.py", "gpt-4o", "200", "{id}")
     first = run(judge, r"--grade=grade (\d+)", "--tasks-max=1", "--", *agent)
     assert Path("judged").read_text() == "ran\n"  # The same pattern would miss again.
-    words = ("--run=out", "--tasks-max=1", r"--grade=rating (\d+)")
+    new_judge = judge.replace(" rate;", " rank;")  # The reply to the same call would be reused.
+    words = ("--run=out", "--tasks-max=1", new_judge, r"--grade=rating (\d+)")
     second = cli("resume", run.name, *words, environ=run.environ).err
     assert costs(second)[0] > costs(first)[0]
     assert costs(second)[1] == costs(first)[1]
