@@ -247,10 +247,6 @@ def main(arguments: list[str]) -> int:
             send(pipe, worker.execute(job))
 
 
-if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
-
-
 def verify_reply(job: Job) -> None:
     """Verifies a proof file against the order's model and prompt, and the committed reply.
 
@@ -270,3 +266,7 @@ def verify_reply(job: Job) -> None:
         if error.code == "MX1712":
             raise
         raise ProofError(error.message, code="MX1706") from error
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
