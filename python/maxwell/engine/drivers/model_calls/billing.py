@@ -153,6 +153,11 @@ class ModelCalls(PurseOwner):
         return LedgerLimits(self._context.ledger, config.account, config.batch_name)
 
     @property
+    def borrowed_microusd(self) -> int:
+        """What others have paid for the replies that the job has reused."""
+        return self.dollars.borrowed
+
+    @property
     def committed_microusd(self) -> int:
         """The dollars that calls have spent or reserved."""
         billed = sum(model.cost_microusd for model in self._entry.bill.models)

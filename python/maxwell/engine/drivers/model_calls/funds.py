@@ -171,7 +171,7 @@ class CallDollars(_CallFunds):
         if job.calls is not None:
             committed += job.calls.committed_microusd
         if job.calls is not None and job.config.own_spend_max_microusd is not None:
-            committed += job.calls.dollars.borrowed
+            committed += job.calls.borrowed_microusd
         return limit - committed
 
     @property
