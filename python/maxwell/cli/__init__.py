@@ -21,6 +21,8 @@ __all__ = ["main"]
 
 EXIT_INTERNAL: Final = 125
 EXIT_INTERRUPTED: Final = 130
+EXIT_PIPE: Final = 141
+"""128 + SIGPIPE: the reader closed stdout."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
+from maxwell.cli import EXIT_INTERNAL, EXIT_INTERRUPTED, EXIT_PIPE
 from maxwell.cli.options.help_layout import (
     ShortPage,
     TwoLevelHelp,
@@ -30,10 +31,6 @@ if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
 EXIT_USAGE: Final = 2
-EXIT_INTERNAL: Final = 125
-EXIT_INTERRUPTED: Final = 130
-EXIT_PIPE: Final = 141
-"""128 + SIGPIPE: the reader closed stdout."""
 
 EXHAUSTED: Final = frozenset({errno.EAGAIN, errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOSPC})
 """The errno values that indicate resource exhaustion."""

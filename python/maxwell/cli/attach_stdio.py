@@ -15,6 +15,7 @@ import msgspec
 
 from maxwell.batch.runs.pause_notices import warn_while_waiting
 from maxwell.batch.views.advice import cut_warning
+from maxwell.cli import EXIT_INTERRUPTED, EXIT_PIPE
 from maxwell.cli.ui.batch_progress import show_batch_progress
 from maxwell.cli.ui.console import print_maxwell_error, print_note, print_warning
 from maxwell.cli.ui.process_notices import announce, print_bill
@@ -34,9 +35,6 @@ if TYPE_CHECKING:
     from maxwell.client.sync import SyncNode, SyncProcess
     from maxwell.records.api.models import Process, Submission
 
-EXIT_INTERRUPTED: Final = 130
-EXIT_PIPE: Final = 141
-"""128 + SIGPIPE: the reader closed stdout."""
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _NOTICE_AFTER_S: Final = 1.0
 _READ_BYTES: Final = 1 << 16

@@ -5,8 +5,7 @@ from __future__ import annotations
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from maxwell.cli.daemon_connection import print_json
-from maxwell.cli.ui.console import print_warning
+from maxwell.cli.ui.console import print_json, print_warning
 from maxwell.errors import MaxwellError
 from maxwell.records.api.missing_nodes import ALL_PEERS, describe_missing
 

@@ -10,8 +10,8 @@ import click
 import msgspec
 
 from maxwell.cli.ui.advised_commands import select_node
+from maxwell.cli.ui.console import print_json
 from maxwell.errors import MaxwellError
-from maxwell.util.inert_json import inert_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -132,12 +132,6 @@ def batch_name(run: Path | None, node: str | None) -> str:
 def _reject_node(node: str | None) -> None:
     if node is not None:
         raise click.UsageError("--run and --node cannot be used together")
-
-
-def print_json(data: object) -> None:
-    """Prints indented JSON to stdout."""
-    text = msgspec.json.format(inert_json(data), indent=2).decode()
-    sys.stdout.write(f"{text}\n")
 
 
 def rebid(process: SyncProcess, price: float | None, urgency: float | None = None) -> Process:

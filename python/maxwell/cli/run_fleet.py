@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.batch.runs.directories import claim_run_directory
 from maxwell.batch.runs.live_warnings import LiveWarnings
+from maxwell.cli import EXIT_INTERNAL, EXIT_INTERRUPTED
 from maxwell.cli.ui.console import (
     print_data,
     print_hint,
@@ -34,10 +35,6 @@ if TYPE_CHECKING:
 
 
 EXIT_OK: Final = 0
-EXIT_INTERNAL: Final = 125
-EXIT_INTERRUPTED: Final = 130
-EXIT_PIPE: Final = 141
-"""128 + SIGPIPE: the reader closed stdout."""
 
 ABNORMAL_OUTCOMES: Final = frozenset({"bankrupt", "trapped", "out_of_memory", "lost"})
 """Abnormal outcomes that get a `maxwell why` hint."""

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 import click
 
+from maxwell.cli import EXIT_INTERNAL
 from maxwell.cli.options.job import check_flags, read_variables
 from maxwell.cli.run_terminal import explicit_line_endings, reset_screen
 from maxwell.cli.ui.console import print_note
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
     from maxwell.records.run_directory import RunDirectory
     from maxwell.views.report import Report
 
-EXIT_INTERNAL: Final = 125
 _UNSUPPORTED_OPTIONS: Final = {
     "deterministic": (
         "--deterministic is not supported for Linux commands, which cannot be replayed"

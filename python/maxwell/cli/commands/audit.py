@@ -8,9 +8,8 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from maxwell.batch.runs.directories import RUNS_DIRECTORY
-from maxwell.cli.daemon_connection import print_json
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.console import print_data, print_error, printable
+from maxwell.cli.ui.console import print_data, print_error, print_json, printable
 from maxwell.errors import ConfigError
 from maxwell.records.run_directory import latest_run_directory
 

@@ -12,7 +12,7 @@ import click
 
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.quantities import WATTS
-from maxwell.cli.ui.console import print_data, print_note, print_warning
+from maxwell.cli.ui.console import print_data, print_json, print_note, print_warning
 from maxwell.errors import ConfigError, EnergyError
 
 if TYPE_CHECKING:
@@ -97,7 +97,6 @@ def command(
         return 0
     if state is not None:
         raise click.UsageError("--state and --thermal are mutually exclusive")
-    import msgspec
 
     from maxwell.heat.calibrate import fit_rc
     from maxwell.heat.host_sensors import processor_thermometer
@@ -137,7 +136,7 @@ def command(
             "power": "modelled",
             "fit": fit,
         }
-        click.echo(msgspec.json.format(msgspec.json.encode(data), indent=2).decode())
+        print_json(data)
     else:
         print_data(
             f"{sensor.name}: R {fit.resistance_k_per_w:.3g} K/W, C {fit.capacity_j_per_k:.3g} J/K, "
@@ -177,7 +176,7 @@ def _show_energy(result: Calibration, *, json: bool) -> None:
 
         data = {"schema": "maxwell.calibration/1", **msgspec.to_builtins(result)}
         data["model"] = result.model()
-        click.echo(msgspec.json.format(msgspec.json.encode(data), indent=2).decode())
+        print_json(data)
         return
     from maxwell.cli.doctor_checks import model_text
     from maxwell.engine.drivers.wasm.calibration import is_cached

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 import click
 
 from maxwell.cli.cluster_status import printing_unreached, warn_if_incomplete, warn_of_unreached
-from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
+from maxwell.cli.daemon_connection import connect, json_option, node_option
 from maxwell.cli.options.output_flags import common_options
-from maxwell.cli.ui.console import print_warning, terminal_width
+from maxwell.cli.ui.console import print_json, print_warning, terminal_width
 from maxwell.errors import ConfigError, MaxwellError
 from maxwell.records.limit_pairs import UNLIMITED_UJ, mismatch_warnings
 

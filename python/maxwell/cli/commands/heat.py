@@ -10,7 +10,7 @@ import click
 
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.quantities import SECONDS, WATTS
-from maxwell.cli.ui.console import print_data, print_note
+from maxwell.cli.ui.console import print_data, print_json, print_note
 from maxwell.errors import ConfigError, HeatError
 from maxwell.util.user_file_io import read_file
 
@@ -47,9 +47,7 @@ def command(
     if json:
         import msgspec
 
-        sys.stdout.write(
-            msgspec.json.format(msgspec.json.encode(snapshot), indent=2).decode() + "\n"
-        )
+        print_json(snapshot)
     elif prometheus:
         import msgspec
 

@@ -13,6 +13,7 @@ from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import (
     print_data,
     print_hint,
+    print_json,
     print_maxwell_error,
     print_note,
     print_warning,
@@ -315,7 +316,6 @@ def _record(image: Image) -> dict[str, object]:
 
 
 def _print_json(data: object) -> None:
-    from maxwell.cli.daemon_connection import print_json
 
     print_json(data)
 

@@ -5,25 +5,26 @@ from __future__ import annotations
 import signal
 import sys
 from contextlib import contextmanager
-from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn
 
 import click
 
+from maxwell.cli import EXIT_INTERRUPTED
 from maxwell.cli.commands.lab_heat import command as heat
 from maxwell.cli.commands.lab_honest_inference import command as thinker
 from maxwell.cli.commands.lab_market import auction, economy, information, jevons, race
 from maxwell.cli.lab_result_files import prepare_directory, results_json, save_files
 from maxwell.cli.options.help_layout import Command
+from maxwell.cli.options.lab import json_option, list_option, out_option, seeds_option
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.quantities import JOULES
-from maxwell.cli.ui.console import print_data, print_note, stderr_console
+from maxwell.cli.ui.console import print_data, print_json, print_note, stderr_console
 from maxwell.cli.ui.logging_setup import start_logging
-from maxwell.errors import ConfigError
 from maxwell.views.number_format import uncertainty
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
+    from pathlib import Path
     from types import FrameType
 
     from rich.table import Table
@@ -31,7 +32,6 @@ if TYPE_CHECKING:
     from maxwell.lab import Experiment, Plan, Sweep
     from maxwell.lab.scheduler_comparison_result import Side, SideName
 
-EXIT_INTERRUPTED: Final = 130
 SEED: Final = click.IntRange(0, 2**64 - 1)
 KINDS: Final = ("miner", "spin", "imitator", "mixed")
 SIDES: Final = ("market", "metered", "unmetered", "quota", "stride", "allowance", "equal-bids")
@@ -109,7 +109,7 @@ def command() -> None:
     help="Scientists' bidding strategy: their earnings per microjoule (value), or the node's "
     "automatic bid (proxy).",
 )
-@click.option("--json", is_flag=True, help="Print the results as JSON.")
+@json_option
 @common_options
 @click.pass_obj
 def scientist_vs_leech_command(
@@ -138,12 +138,13 @@ def scientist_vs_leech_command(
     if quick and joules_per_core is not None:
         raise click.UsageError("--quick and --joules-per-core are mutually exclusive")
     requested = JOULES_QUICK if quick else joules_per_core
-    plan = _plan(leeches=leeches, seed=seed, kind=kind, joules=requested, cores=cores)
-    plan = _with_bids(plan, scientists_bid)
+    plan = _plan(
+        requested, cores, leeches=leeches, seed=seed, kind=kind, scientists_bid=scientists_bid
+    )
     with _interruptible(), _progress(settings) as (on_side, on_joules):
         result = scientist_vs_leech(plan, sides=_sides(sides), on_side=on_side, on_joules=on_joules)
     if json:
-        _print_json(result.to_json())
+        print_json(result.to_json())
     else:
         print_data(experiment_table(result))
         print_data("")
@@ -153,20 +154,13 @@ def scientist_vs_leech_command(
 
 
 @command.command("leech-sweep", cls=Command)
-@click.option(
+@list_option(
     "--leeches",
     default="0,1,3,10",
-    show_default=True,
     metavar="N,N,…",
     help="Comma-separated numbers of leeches per scientist.",
 )
-@click.option(
-    "--seeds",
-    default="1,2,3",
-    show_default=True,
-    metavar="S,S,…",
-    help="Comma-separated random seeds.",
-)
+@seeds_option(default="1,2,3")
 @_kind_option
 @_joules_per_core_option
 @click.option(
@@ -183,21 +177,15 @@ def scientist_vs_leech_command(
     help="Also run each type of leech separately, with one leech per scientist.",
 )
 @_side_option
-@click.option(
-    "--out",
-    type=click.Path(path_type=Path, file_okay=False),
-    metavar="DIR",
-    required=True,
-    help="Output directory for figures.json, ratio.svg and table.md.",
-)
-@click.option("--json", is_flag=True, help="Print the results as JSON.")
+@out_option(required=True, help="Output directory for figures.json, ratio.svg and table.md.")
+@json_option
 @common_options
 @click.pass_obj
 def leech_sweep_command(
     settings: Settings,
     *,
-    leeches: str,
-    seeds: str,
+    leeches: list[int],
+    seeds: list[int],
     kind: str,
     joules_per_core: float | None,
     others_joules_per_core: float | None,
@@ -211,13 +199,17 @@ def leech_sweep_command(
 
     Writes the results as JSON, a table and a plot.
     """
-    import msgspec
-
     from maxwell.lab import leech_sweep
 
     start_logging(settings)
-    plan = _plan(leeches=0, seed=0, kind=kind, joules=joules_per_core, cores=cores)
-    plan = msgspec.structs.replace(plan, others_joules_per_core=others_joules_per_core).check()
+    plan = _plan(
+        joules_per_core,
+        cores,
+        leeches=0,
+        seed=0,
+        kind=kind,
+        others_joules_per_core=others_joules_per_core,
+    )
     prepare_directory(out, SWEEP_FILES)
 
     def on_run(run_plan: Plan, number: int, count: int) -> None:
@@ -230,15 +222,15 @@ def leech_sweep_command(
     with _interruptible():
         result = leech_sweep(
             plan,
-            leeches=_numbers("--leeches", leeches),
-            seeds=_numbers("--seeds", seeds),
+            leeches=leeches,
+            seeds=seeds,
             each_kind=each_kind,
             sides=_sides(sides),
             on_run=on_run,
         )
     _save_sweep(out, result)
     if json:
-        _print_json(result.to_json())
+        print_json(result.to_json())
     else:
         from maxwell.lab.scheduler_comparison_sweep import markdown
 
@@ -298,7 +290,7 @@ def summary(result: Experiment) -> list[str]:
     return lines
 
 
-def _plan(*, leeches: int, seed: int, kind: str, joules: float | None, cores: int | None) -> Plan:
+def _plan(joules: float | None, cores: int | None, **fields: object) -> Plan:
     import os
 
     import msgspec
@@ -307,21 +299,11 @@ def _plan(*, leeches: int, seed: int, kind: str, joules: float | None, cores: in
     from maxwell.lab.experiment_workload import CORES_DEFAULT, JOULES_PER_CORE_DEFAULT
 
     usable = len(os.sched_getaffinity(0))
-    fields = {
-        "leeches": leeches,
-        "seed": seed,
-        "kind": kind,
+    fields |= {
         "joules_per_core": JOULES_PER_CORE_DEFAULT if joules is None else joules,
         "cores": min(CORES_DEFAULT, usable) if cores is None else cores,
     }
     return msgspec.convert(fields, Plan).check()
-
-
-def _with_bids(plan: Plan, scientists_bid: str) -> Plan:
-    import msgspec
-
-    bids = "proxy" if scientists_bid == "proxy" else "value"
-    return msgspec.structs.replace(plan, scientists_bid=bids)
 
 
 def _sides(requested: tuple[str, ...]) -> tuple[SideName, ...]:
@@ -331,18 +313,6 @@ def _sides(requested: tuple[str, ...]) -> tuple[SideName, ...]:
     return tuple(side for side in SIDES_ALL if side in requested) if requested else DEFAULT
 
 
-def _numbers(option: str, text: str) -> list[int]:
-    """Parses a comma-separated list of integers, such as `0,1,3`."""
-    words = [word.strip() for word in text.split(",") if word.strip()]
-    if not words or not all(word.isascii() and word.isdigit() for word in words):
-        raise ConfigError(
-            f"{option}: invalid list of integers {text!r}",
-            code="MX1006",
-            hint="separate the values with commas, such as 0,1,3,10",
-        )
-    return [int(word) for word in words]
-
-
 def _save_sweep(directory: Path, result: Sweep) -> None:
     from maxwell.lab.efficiency_plot import figure_svg
     from maxwell.lab.scheduler_comparison_sweep import markdown
@@ -350,10 +320,6 @@ def _save_sweep(directory: Path, result: Sweep) -> None:
     json_text, table = results_json(result.to_json()), markdown(result)
     contents = (json_text.encode(), table.encode(), figure_svg(result))
     save_files(directory, dict(zip(SWEEP_FILES, contents, strict=True)))
-
-
-def _print_json(data: object) -> None:
-    sys.stdout.write(results_json(data))
 
 
 @contextmanager

@@ -5,22 +5,19 @@ from __future__ import annotations
 import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import click
 
 from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.console import print_data, print_hint, print_note
+from maxwell.cli.ui.console import print_data, print_hint, print_json, print_note
 from maxwell.lab.heat.sim.policy import POLICIES
 from maxwell.lab.heat.sim.scenarios import SCENARIOS
 
 if TYPE_CHECKING:
     from maxwell.lab.heat.sim.engine import SimConfig, Simulation
     from maxwell.lab.heat.sim.metrics import HeatReport
-
-EXIT_MISSED: Final = 0
-"""Exit code even if the simulation misses a target, which is a result and not an error."""
 
 
 @click.command(cls=Command)
@@ -103,10 +100,8 @@ def command(
     if not settings.quiet:
         print_note(f"simulated {report.simulated_s} s in {time.monotonic() - start:.1f} s")
     if json:
-        import msgspec
-
-        sys.stdout.write(msgspec.json.format(msgspec.json.encode(report), indent=2).decode() + "\n")
-        return EXIT_MISSED
+        print_json(report)
+        return 0
     _print_summary(config, report, simulation)
     if settings.verbose:
         print_data("")
@@ -115,7 +110,7 @@ def command(
         sys.stdout.flush()
         other = "no-market" if policy == "ours" else "ours"
         print_hint(f"compare with `--policy {other}`; `-v` shows every metric")
-    return EXIT_MISSED
+    return 0  # A missed target is a result, not an error.
 
 
 def _write(simulation: Simulation, trace: Path | None, picture: Path | None) -> None:

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-import sys
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 
 from maxwell.cli.lab_result_files import prepare_directory, results_json, save_files
+from maxwell.cli.options.lab import json_option, out_option, seeds_option
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.console import print_data, print_note
+from maxwell.cli.ui.console import print_data, print_json, print_note
 from maxwell.cli.ui.logging_setup import start_logging
-from maxwell.errors import ConfigError
 from maxwell.util.machine_label import current_machine_label
 from maxwell.views.number_format import joules, seconds, uncertainty
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from rich.table import Table
 
     from maxwell.lab.honest_inference_experiment import ThinkerVsMiner
@@ -26,13 +26,7 @@ FILES: Final = ("figures.json", "table.md", "purses.svg")
 
 
 @click.command("thinker-vs-miner")
-@click.option(
-    "--seeds",
-    default="1",
-    show_default=True,
-    metavar="S,S,…",
-    help="Comma-separated random seeds, one per run.",
-)
+@seeds_option(default="1")
 @click.option(
     "--tier",
     type=click.Choice(TIERS),
@@ -55,19 +49,14 @@ FILES: Final = ("figures.json", "table.md", "purses.svg")
     metavar="N",
     help="Number of CPU cores to run workloads on.",
 )
-@click.option(
-    "--out",
-    type=click.Path(path_type=Path, file_okay=False),
-    metavar="DIR",
-    help="Output directory for figures.json, purses.svg and table.md.",
-)
-@click.option("--json", is_flag=True, help="Print the results as JSON.")
+@out_option(help="Output directory for figures.json, purses.svg and table.md.")
+@json_option
 @common_options
 @click.pass_obj
 def command(
     settings: Settings,
     *,
-    seeds: str,
+    seeds: list[int],
     tier: str,
     seconds: int,
     cells: int,
@@ -83,14 +72,6 @@ def command(
     from maxwell.lab.honest_inference_experiment import thinker_vs_miner
 
     start_logging(settings)
-    words = [word.strip() for word in seeds.split(",") if word.strip()]
-    if not words or not all(word.isascii() and word.isdigit() for word in words):
-        raise ConfigError(
-            f"--seeds: invalid list of integers {seeds!r}",
-            code="MX1006",
-            hint="separate the values with commas, such as 1,2,3",
-        )
-
     if out is not None:
         prepare_directory(out, FILES)
 
@@ -98,13 +79,11 @@ def command(
         if not settings.quiet:
             print_note(f"seed {seed}")
 
-    result = thinker_vs_miner(
-        seeds=[int(word) for word in words], tier=tier, seconds=seconds, cells=cells, on_run=on_run
-    )
+    result = thinker_vs_miner(seeds=seeds, tier=tier, seconds=seconds, cells=cells, on_run=on_run)
     if out is not None:
         _save(out, result)
     if json:
-        sys.stdout.write(results_json(result.to_json()))
+        print_json(result.to_json())
     else:
         print_data(table(result))
         print_data("")

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import sys
-from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from maxwell.cli.lab_result_files import prepare_directory, results_json, save_files
+from maxwell.cli.options.lab import json_option, out_option, seeds_option
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note
 from maxwell.cli.ui.logging_setup import start_logging
@@ -23,36 +23,14 @@ if TYPE_CHECKING:
 
 FILES: Final = ("figures.json", "table.md", "figure.svg")
 SEEDS_MAX: Final = 100
-
-
-def _options(seeds: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
-    """Returns a decorator that adds `--json`, `--out` and `--seeds`."""
-
-    def add(function: Callable[..., int]) -> Callable[..., int]:
-        for option in (
-            click.option("--json", is_flag=True, help="Print the results as JSON."),
-            click.option(
-                "--out",
-                type=click.Path(path_type=Path, file_okay=False),
-                metavar="DIR",
-                help="Output directory for figures.json, figure.svg and table.md.",
-            ),
-            click.option(
-                "--seeds",
-                default=seeds,
-                show_default=True,
-                metavar="S,S,…",
-                help="Comma-separated random seeds.",
-            ),
-        ):
-            function = option(function)
-        return function
-
-    return add
+SEED_LIMIT: Final = 10**9
+_out_option = out_option(help="Output directory for figures.json, figure.svg and table.md.")
 
 
 @click.command("information")
-@_options("1,2,3")
+@seeds_option(default="1,2,3")
+@_out_option
+@json_option
 @click.option(
     "--money",
     type=click.Choice(("results", "elsewhere")),
@@ -71,9 +49,7 @@ def _options(seeds: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
 )
 @common_options
 @click.pass_obj
-def information(
-    settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys: object
-) -> int:
+def information(settings: Settings, **options: object) -> int:
     """Measure how weighting bids affects bits per joule.
 
     Five agents of different skill write small programs that must pass hidden tests. They run in
@@ -82,11 +58,13 @@ def information(
     """
     from maxwell.lab.agent_policy_comparison import information as experiment
 
-    return _run(settings, experiment, seeds, out, json=json, **keys)
+    return _run(settings, experiment, options)
 
 
 @click.command("jevons")
-@_options("1")
+@seeds_option(default="1")
+@_out_option
+@json_option
 @click.option(
     "--epochs",
     type=click.IntRange(20, 10_000),
@@ -96,7 +74,7 @@ def information(
 )
 @common_options
 @click.pass_obj
-def jevons(settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys: object) -> int:
+def jevons(settings: Settings, **options: object) -> int:
     """Measure how doubling efficiency affects energy use.
 
     Compares energy use with and without a power cap, on a node and in a simulation with varying
@@ -104,11 +82,13 @@ def jevons(settings: Settings, *, seeds: str, out: Path | None, json: bool, **ke
     """
     from maxwell.lab.rebound_effect import jevons as experiment
 
-    return _run(settings, experiment, seeds, out, json=json, **keys)
+    return _run(settings, experiment, options)
 
 
 @click.command("economy")
-@_options("1")
+@seeds_option(default="1")
+@_out_option
+@json_option
 @click.option(
     "--turns",
     type=click.IntRange(1_000, 1_000_000),
@@ -118,7 +98,7 @@ def jevons(settings: Settings, *, seeds: str, out: Path | None, json: bool, **ke
 )
 @common_options
 @click.pass_obj
-def economy(settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys: object) -> int:
+def economy(settings: Settings, **options: object) -> int:
     """Measure fairness and the payoff of strategic bidding.
 
     Simulates the node's auction with equal and unequal incomes, using stride scheduling as the
@@ -126,11 +106,13 @@ def economy(settings: Settings, *, seeds: str, out: Path | None, json: bool, **k
     """
     from maxwell.lab.auction_fairness import economy as experiment
 
-    return _run(settings, experiment, seeds, out, json=json, **keys)
+    return _run(settings, experiment, options)
 
 
 @click.command("auction")
-@_options("1")
+@seeds_option(default="1")
+@_out_option
+@json_option
 @click.option(
     "--bidders",
     type=click.IntRange(1_000, 1_000_000),
@@ -140,18 +122,20 @@ def economy(settings: Settings, *, seeds: str, out: Path | None, json: bool, **k
 )
 @common_options
 @click.pass_obj
-def auction(settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys: object) -> int:
+def auction(settings: Settings, **options: object) -> int:
     """Time an auction decision among more and more bidders.
 
     Times the node's auction on this machine. Takes a few seconds.
     """
     from maxwell.lab.auction_speed import auction_speed as experiment
 
-    return _run(settings, experiment, seeds, out, json=json, **keys)
+    return _run(settings, experiment, options)
 
 
 @click.command("race")
-@_options("1")
+@seeds_option(default="1")
+@_out_option
+@json_option
 @click.option(
     "--configurations",
     type=click.IntRange(3, 200),
@@ -182,7 +166,7 @@ def auction(settings: Settings, *, seeds: str, out: Path | None, json: bool, **k
 )
 @common_options
 @click.pass_obj
-def race(settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys: object) -> int:
+def race(settings: Settings, **options: object) -> int:
     """Compare `maxwell race` with Optuna's pruners.
 
     Records the learning curves of three tasks on this machine, and measures the energy that each
@@ -191,26 +175,18 @@ def race(settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys
     """
     from maxwell.lab.race_comparison import compare
 
-    return _run(settings, compare, seeds, out, json=json, **keys)
+    return _run(settings, compare, options)
 
 
-def _run(
-    settings: Settings,
-    experiment: Callable[..., Finding],
-    seeds: str,
-    out: Path | None,
-    *,
-    json: bool,
-    **keys: object,
-) -> int:
+def _run(settings: Settings, experiment: Callable[..., Finding], options: dict[str, Any]) -> int:
+    """Runs an experiment, which takes the options that are its own as keyword arguments."""
     start_logging(settings)
-    words = [word.strip() for word in seeds.split(",") if word.strip()]
-    is_valid = all(word.isascii() and word.isdigit() and len(word) <= 9 for word in words)
-    if not is_valid or not 1 <= len(words) <= SEEDS_MAX:
+    seeds, out, json = options.pop("seeds"), options.pop("out"), options.pop("json")
+    if len(seeds) > SEEDS_MAX or max(seeds) >= SEED_LIMIT:
         raise ConfigError(
-            f"--seeds: invalid list of integers {seeds[:80]!r}",
+            f"--seeds: expected at most {SEEDS_MAX} seeds, each below {SEED_LIMIT:,}",
             code="MX1006",
-            hint="separate the values with commas, such as 1,2,3",
+            hint="pass fewer or smaller seeds, such as 1,2,3",
         )
     if out is not None:
         prepare_directory(out, FILES)
@@ -219,7 +195,7 @@ def _run(
         if settings.progress and not settings.quiet:
             print_note(f"lab: {case}, seed {seed}")
 
-    result = experiment([int(word) for word in words], on_run=on_run, **keys)
+    result = experiment(seeds, on_run=on_run, **options)
     json_text = results_json(result.to_json())
     if out is not None:
         from maxwell.lab.market_experiment_plot import figure_svg

@@ -15,6 +15,7 @@ from maxwell.cli.options.prompt_flags import reject_options
 from maxwell.cli.ui.console import (
     print_data,
     print_hint,
+    print_json,
     print_maxwell_error,
     print_note,
     print_warning,
@@ -339,9 +340,7 @@ def inspect(
         openings = store.openings(digest)
     data = inspection(network, digest, header, openings)
     if json:
-        import msgspec
-
-        click.echo(msgspec.json.format(msgspec.json.encode(data), indent=2).decode())
+        print_json(data)
     else:
         print_data(inspection_view(data))
     return 0

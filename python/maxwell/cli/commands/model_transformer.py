@@ -5,11 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import click
-import msgspec
 
 from maxwell.cli.commands.model import print_proofs_left
 from maxwell.cli.ui import transformer_inspect_output as output
-from maxwell.cli.ui.console import print_data, print_note, print_warning
+from maxwell.cli.ui.console import print_data, print_json, print_note, print_warning
 from maxwell.cli.ui.stage_progress import Stages
 from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.openings import TOTAL_TRANSFORMER_DEFAULT
@@ -79,6 +78,6 @@ def inspect_transformer(store: ModelStore, reference: str, *, json: bool) -> Non
     else:
         data = output.inspect_stored(TransformerModel.stored(digest, store))
     if json:
-        click.echo(msgspec.json.format(msgspec.json.encode(data), indent=2).decode())
+        print_json(data)
     else:
         print_data(output.inspection_view(data))

@@ -10,9 +10,9 @@ import click
 from msgspec.structs import replace
 
 from maxwell.cli.cluster_status import UNKNOWN_ROUTE, read_membership
-from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
+from maxwell.cli.daemon_connection import connect, json_option, node_option
 from maxwell.cli.options.output_flags import common_options
-from maxwell.cli.ui.console import print_warning, terminal_width
+from maxwell.cli.ui.console import print_json, print_warning, terminal_width
 from maxwell.errors import MaxwellError, NodeError
 
 if TYPE_CHECKING:

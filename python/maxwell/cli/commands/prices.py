@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from maxwell.cli.daemon_connection import json_option, node_option, print_json
+from maxwell.cli.daemon_connection import json_option, node_option
 from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.price_targets import Outcome, ask_nodes
-from maxwell.cli.ui.console import print_hint, print_warning, printable
+from maxwell.cli.ui.console import print_hint, print_json, print_warning, printable
 from maxwell.errors import ConfigError, MaxwellError
 
 if TYPE_CHECKING:

@@ -14,10 +14,9 @@ from maxwell.cli.daemon_connection import (
     for_each,
     json_option,
     node_option,
-    print_json,
 )
 from maxwell.cli.options.output_flags import common_options
-from maxwell.cli.ui.console import print_warning, terminal_width
+from maxwell.cli.ui.console import print_json, print_warning, terminal_width
 
 if TYPE_CHECKING:
     from maxwell.cli.options.output_flags import Settings

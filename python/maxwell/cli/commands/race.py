@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import click
 
+from maxwell.cli import EXIT_INTERRUPTED
 from maxwell.cli.options.help_layout import OTHER_HEADING, Command, Option
 from maxwell.cli.options.job import check_flags, job_flags, read_variables
 from maxwell.cli.options.output_flags import Settings, common_options
@@ -34,7 +35,6 @@ if TYPE_CHECKING:
 LIVE_ROWS_MAX: Final = 10
 FINAL_ROWS_MAX: Final = 20
 EXIT_NO_RESULT: Final = 1
-EXIT_INTERRUPTED: Final = 130
 
 
 @click.command(

@@ -8,13 +8,11 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.console import print_data, print_note
+from maxwell.cli.ui.console import print_data, print_json, print_note
 from maxwell.records.run_directory import RunDirectory
 from maxwell.util.user_file_io import write_file
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from maxwell.market.receipts.receipt import Receipt
     from maxwell.records.json_integers import JsonValue
 
@@ -91,7 +89,7 @@ def verify(settings: Settings, *, file: Path, key: str | None, json: bool) -> in
     if grants:
         found["grants"] = grants
     if json:
-        _echo_json({"schema": "maxwell.receipt/1", "ok": True, "pinned": key is not None, **found})
+        print_json({"schema": "maxwell.receipt/1", "ok": True, "pinned": key is not None, **found})
         return 0
     print_data(text)
     for payer, credits in spent.items():
@@ -170,7 +168,7 @@ def show(
         if not settings.quiet:
             print_note(f"exported receipt {receipt.number} of {process!r} to {out}")
     if json:
-        _echo_json({"schema": "maxwell.receipt/1", **_receipt_json(receipt)})
+        print_json({"schema": "maxwell.receipt/1", **_receipt_json(receipt)})
     elif out is None:
         _show_one(receipt)
     return 0
@@ -226,7 +224,7 @@ def _show_all(receipts: list[Receipt], *, json: bool) -> None:
 
     if json:
         rows: list[JsonValue] = [_receipt_json(receipt) for receipt in receipts]
-        _echo_json({"schema": "maxwell.receipts/1", "last": rows})
+        print_json({"schema": "maxwell.receipts/1", "last": rows})
         return
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0))
     for title in ("process", "receipts", "until", "outcome", "energy", "burned", "balance"):
@@ -287,9 +285,3 @@ def _receipt_json(receipt: Receipt) -> dict[str, JsonValue]:
     plain = to_json(fields)
     assert isinstance(plain, dict)
     return plain
-
-
-def _echo_json(fields: Mapping[str, JsonValue]) -> None:
-    import msgspec
-
-    click.echo(msgspec.json.format(msgspec.json.encode(fields), indent=2).decode())

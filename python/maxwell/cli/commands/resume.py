@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from maxwell.cli import EXIT_INTERRUPTED
 from maxwell.cli.daemon_connection import (
     batch_name,
     batch_run,
@@ -92,7 +93,6 @@ def command(
       maxwell resume eval --run runs/eval --tasks more.csv
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     from maxwell.batch.views.threshold import check_takes_threshold
-    from maxwell.cli.attach_stdio import EXIT_INTERRUPTED
     from maxwell.client.next_run import check_takes_options
 
     names = names or (batch_name(run, node),)

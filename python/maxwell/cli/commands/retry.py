@@ -14,7 +14,6 @@ from maxwell.cli.daemon_connection import (
     connect,
     json_option,
     node_option,
-    print_json,
 )
 from maxwell.cli.options.help_layout import Command, Option
 from maxwell.cli.options.image_cache import image_cache_option
@@ -26,6 +25,7 @@ from maxwell.cli.run_starter import (
     reject_image_cache_max,
     wait_option,
 )
+from maxwell.cli.ui.console import print_json
 from maxwell.config.job_options import BATCHES, HEADINGS
 
 if TYPE_CHECKING:

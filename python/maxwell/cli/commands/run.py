@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from maxwell.batch.runs.directories import claim_run_directory, select_run_directory
-from maxwell.cli.options.help_layout import Option
+from maxwell.cli import EXIT_INTERNAL, EXIT_PIPE
+from maxwell.cli.options.help_layout import Option, options_under
 from maxwell.cli.options.image_cache import image_cache_option
 from maxwell.cli.options.job import (
     batch_flags,
@@ -30,8 +31,6 @@ from maxwell.cli.options.workload_argument import (
     is_fleet,
 )
 from maxwell.cli.run_fleet import (
-    EXIT_INTERNAL,
-    EXIT_PIPE,
     power_text,
     run_and_show,
     save,
@@ -70,6 +69,7 @@ INTERRUPTED_S: Final = 1.0
 _SCHEDULING: Final = "Scheduling"
 _WITH_TASKS: Final = "Batches and restarts (with --tasks)"
 _WITH_PRIVATE_NODE: Final = "Other job options (with --tasks or --sandboxes)"
+_scheduling_option = options_under(_SCHEDULING)
 
 _PRIVATE_NODE_ONLY: Final = tuple(
     option
@@ -134,67 +134,51 @@ class _RunCommand(TargetCommand):
     metavar="TIME",
     help="Time limit for the run, such as 75s. With --tasks, it applies to each job.",
 )
-@click.option(
+@_scheduling_option(
     "--budget",
-    cls=Option,
-    heading=_SCHEDULING,
     metavar="ENERGY",
     help="Energy that all processes of the run share, such as 5J.  [default: the fleet file's "
     "setting, else --energy-max, else 1MJ per GPU, else 10kJ of CPU time for a command or VM, "
     "and 10J for a module]",
 )
-@click.option(
+@_scheduling_option(
     "--power",
-    cls=Option,
-    heading=_SCHEDULING,
     metavar="POWER",
     help="Power cap to use instead of a budget, such as 10W. Credits are issued at this rate, "
     "minus idle and system power. Accounts receive their income_share; a single module "
     "receives everything.",
 )
-@click.option(
+@_scheduling_option(
     "--model-power",
-    cls=Option,
-    heading=_SCHEDULING,
     metavar="POWER",
     help="Cap on the estimated average power of model calls, such as 2kW. Calls are delayed to "
     "stay under it.",
 )
-@click.option(
+@_scheduling_option(
     "--cells",
-    cls=Option,
-    heading=_SCHEDULING,
     type=click.IntRange(1),
     metavar="N",
     help="Number of CPU cores to run workloads on.",
 )
-@click.option(
+@_scheduling_option(
     "--seed",
-    cls=Option,
-    heading=_SCHEDULING,
     type=click.IntRange(0, 2**64 - 1),
     metavar="N",
     help="Random seed for the auction.",
 )
-@click.option(
+@_scheduling_option(
     "--deterministic",
-    cls=Option,
-    heading=_SCHEDULING,
     is_flag=True,
     help="Use virtual time, so that results are exactly reproducible.",
 )
-@click.option(
+@_scheduling_option(
     "--erasure-tax",
-    cls=Option,
-    heading=_SCHEDULING,
     is_flag=True,
     help="Tax commands on the memory that they release, at 4 µJ per KiB. Modules always pay this "
     "tax.",
 )
-@click.option(
+@_scheduling_option(
     "--heat",
-    cls=Option,
-    heading=_SCHEDULING,
     metavar="SENSOR",
     help="Adjust prices and the power cap to a temperature sensor: auto, a file, a directory "
     "laid out like /sys/class, or simulated (computed from the node's power).",

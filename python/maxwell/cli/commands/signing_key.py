@@ -7,6 +7,7 @@ import os
 import click
 
 from maxwell.cli.options.output_flags import Settings, common_options
+from maxwell.cli.ui.console import print_json
 
 
 @click.command()
@@ -32,10 +33,8 @@ def command(settings: Settings, *, json: bool) -> int:
     path = key_path()
     public_key = format_public_key(node_signer(path).public_key)
     if json:
-        import msgspec
-
         fields = {"schema": "maxwell.key/1", "public_key": public_key, "path": str(path)}
-        click.echo(msgspec.json.format(msgspec.json.encode(fields), indent=2).decode())
+        print_json(fields)
     else:
         click.echo(public_key)
     return 0

@@ -9,8 +9,9 @@ import click
 from msgspec.structs import asdict
 
 from maxwell.cli.cluster_status import read_membership
-from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
+from maxwell.cli.daemon_connection import connect, json_option, node_option
 from maxwell.cli.options.output_flags import common_options
+from maxwell.cli.ui.console import print_json
 from maxwell.records.api.missing_nodes import describe_missing, join_names
 from maxwell.units import PPM, format_energy, format_power
 from maxwell.views.rate_limit_format import queue_text, sized_limit_text

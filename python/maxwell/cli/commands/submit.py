@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import click
 
-from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
+from maxwell.cli.daemon_connection import connect, json_option, node_option
 from maxwell.cli.options.help_layout import Option
 from maxwell.cli.options.job import (
     batch_flags,
@@ -21,7 +21,7 @@ from maxwell.cli.options.job import (
 )
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.workload_argument import TargetCommand, is_command_target, is_fleet
-from maxwell.cli.ui.console import print_note, print_warning
+from maxwell.cli.ui.console import print_json, print_note, print_warning
 from maxwell.cli.ui.process_notices import announce
 from maxwell.cli.ui.vm_progress import show_vm_preparation
 from maxwell.config.job_options import ENVIRONMENT, HEADINGS

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json, rebid
+from maxwell.cli.daemon_connection import connect, json_option, node_option, rebid
 from maxwell.cli.options.output_flags import common_options
-from maxwell.cli.ui.console import printable, stdout_console, terminal_width
+from maxwell.cli.ui.console import print_json, printable, stdout_console, terminal_width
 from maxwell.cli.ui.terminal_redraw import Screen
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.records.api.models import Sample

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from maxwell.cli.options.help_layout import Command, Option
+from maxwell.cli.options.help_layout import Command, options_under
 from maxwell.cli.options.image_cache import image_cache_option
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.systemd_grafana_export import is_journal, service_options
@@ -26,199 +26,157 @@ _SCHEDULING: Final = "Scheduling"
 _NETWORK: Final = "Network and cluster"
 _TENANTS: Final = "Grant holders"
 _STATE: Final = "State and records"
+_scheduling_option = options_under(_SCHEDULING)
+_network_option = options_under(_NETWORK)
+_tenant_option = options_under(_TENANTS)
+_state_option = options_under(_STATE)
 
 
 @click.command(cls=Command, headings=(_SCHEDULING, _NETWORK, _TENANTS, _STATE))
 @click.argument("file", required=False, type=click.Path(path_type=Path), metavar="[NODE.toml]")
-@click.option(
+@_scheduling_option(
     "--power",
-    cls=Option,
-    heading=_SCHEDULING,
     metavar="POWER",
     help="Power cap, such as 12W. The node keeps it or --budget for later starts, until you pass "
     "`unlimited`.  [default: enough for all cells, GPUs and memory]",
 )
-@click.option(
+@_scheduling_option(
     "--budget",
-    cls=Option,
-    heading=_SCHEDULING,
     metavar="ENERGY",
     help="Total energy budget to use instead of a power cap, such as 500J.",
 )
-@click.option(
+@_scheduling_option(
     "--model-power",
-    cls=Option,
-    heading=_SCHEDULING,
     metavar="POWER",
     help="Cap on the estimated average power of model calls, such as 2kW. Calls are delayed to "
     "stay under it. The node keeps it for later starts, until you pass `unlimited`.",
 )
-@click.option(
+@_scheduling_option(
     "--cells",
-    cls=Option,
-    heading=_SCHEDULING,
     type=click.IntRange(1),
     metavar="N",
     help="Number of CPU cores to run workloads on.  [default: all]",
 )
-@click.option(
+@_scheduling_option(
     "--scheduler",
-    cls=Option,
-    heading=_SCHEDULING,
     type=click.Choice(["freezer", "kernel"]),
     help="How to schedule Linux commands and VMs: by freezing them from user space, or inside the "
     "kernel, which requires root and sched_ext.  [default: freezer]",
 )
-@click.option(
+@_state_option(
     "--state",
-    cls=Option,
-    heading=_STATE,
     type=click.Path(path_type=Path),
     metavar="DIR",
     help="State directory. Clients select it with --node.  [default: "
     "$XDG_STATE_HOME/maxwell/node, else ~/.local/state/maxwell/node]",
 )
-@click.option(
+@_network_option(
     "--port",
-    cls=Option,
-    heading=_NETWORK,
     type=click.IntRange(0, 65_535),
     default=7654,
     show_default=True,
     metavar="N",
     help="Local web UI port; 0 picks a free port.",
 )
-@click.option(
+@_network_option(
     "--no-web-ui",
     "no_page",
-    cls=Option,
-    heading=_NETWORK,
     is_flag=True,
     help="Disable the local web UI port.",
 )
-@click.option(
+@_network_option(
     "--http",
     "http_address",
-    cls=Option,
-    heading=_NETWORK,
     metavar="ADDRESS",
     help="Accept remote clients over HTTPS with token authentication. Use HOST:PORT, or a port "
     "such as 7654 to listen on all addresses.",
 )
-@click.option(
+@_network_option(
     "--e2b",
     "e2b_address",
-    cls=Option,
-    heading=_NETWORK,
     metavar="[HOST:]PORT",
     help="Serve sandboxes to E2B's SDKs on this port of 127.0.0.1, or over HTTPS on HOST. The "
     "client's variables are written to e2b.env in the state directory.",
 )
-@click.option(
+@_network_option(
     "--tls-cert",
-    cls=Option,
-    heading=_NETWORK,
     type=click.Path(path_type=Path),
     metavar="FILE",
     help="PEM certificate chain for --http and --e2b.  [default: a self-signed certificate]",
 )
-@click.option(
+@_network_option(
     "--tls-key",
-    cls=Option,
-    heading=_NETWORK,
     type=click.Path(path_type=Path),
     metavar="FILE",
     help="Private key for --tls-cert.",
 )
 @image_cache_option
-@click.option(
+@_tenant_option(
     "--allow-emulated-tenants",
-    cls=Option,
-    heading=_TENANTS,
     is_flag=True,
     help="Let remote grant holders run VMs under emulation, which isolates less than KVM.",
 )
-@click.option(
+@_tenant_option(
     "--allow-tenant-builds",
-    cls=Option,
-    heading=_TENANTS,
     is_flag=True,
     help="Let grant holders build templates and save snapshots through --e2b.",
 )
-@click.option(
+@_tenant_option(
     "--tenant-memory-max",
-    cls=Option,
-    heading=_TENANTS,
     metavar="SIZE",
     help="Limit on the total --memory-max of the VMs that one grant's remote holders run; 0B "
     "rejects them all.  [default: 2GiB]",
 )
-@click.option(
+@_tenant_option(
     "--tenant-disk-max",
-    cls=Option,
-    heading=_TENANTS,
     metavar="SIZE",
     help="Limit on the total --disk-max of those VMs.  [default: 40 times --tenant-memory-max]",
 )
-@click.option(
+@_tenant_option(
     "--tenant-host",
     "tenant_hosts",
-    cls=Option,
-    heading=_TENANTS,
     multiple=True,
     metavar="NAME[:PORT]",
     help="Let remote grant holders pass this host to --allow-host, and sandboxes connect to "
     "it. Accepts '*.DOMAIN', and '*' for all public hosts.  [default: none]",
 )
-@click.option(
+@_tenant_option(
     "--tenant-ports-max",
-    cls=Option,
-    heading=_TENANTS,
     type=int,
     metavar="N",
     help="Let the VMs of one grant --publish up to N ports in total, on host ports that the node "
     "chooses.  [default: 0]",
 )
-@click.option(
+@_state_option(
     "--usage-days",
-    cls=Option,
-    heading=_STATE,
     type=click.IntRange(1),
     default=400,
     show_default=True,
     metavar="N",
     help="Days of usage history to retain for `maxwell report`.",
 )
-@click.option(
+@_network_option(
     "--join",
-    cls=Option,
-    heading=_NETWORK,
     metavar="BUNDLE|URL",
     envvar="MAXWELL_JOIN",
     help="Join a cluster with a bundle from `maxwell cluster init`, or through your own NATS "
     "server, such as nats://host:4222.  [default: MAXWELL_JOIN]",
 )
-@click.option(
+@_network_option(
     "--name",
-    cls=Option,
-    heading=_NETWORK,
     metavar="NAME",
     help="Name of this node in the cluster.  [default: the bundle's, or generated]",
 )
 @service_options
-@click.option(
+@_state_option(
     "--keep",
-    cls=Option,
-    heading=_STATE,
     default="1 GiB",
     show_default=True,
     metavar="SIZE",
     help="Size limit for retained audit records and, separately, for logs of exited processes.",
 )
-@click.option(
+@_state_option(
     "--keep-days",
-    cls=Option,
-    heading=_STATE,
     type=click.IntRange(1),
     default=90,
     show_default=True,

@@ -16,13 +16,12 @@ from maxwell.cli.daemon_connection import (
     connect,
     json_option,
     node_option,
-    print_json,
     reading_run,
 )
 from maxwell.cli.options.dates import parse_days
 from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import common_options
-from maxwell.cli.ui.console import print_note, printable, terminal_width, write_csv
+from maxwell.cli.ui.console import print_json, print_note, printable, terminal_width, write_csv
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.run_directory import check_outside_runs
 

@@ -14,11 +14,16 @@ from maxwell.cli.daemon_connection import (
     json_option,
     names_argument,
     node_option,
-    print_json,
 )
 from maxwell.cli.options.job import solved_min_option
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.console import print_maxwell_error, print_note, print_warning, printable
+from maxwell.cli.ui.console import (
+    print_json,
+    print_maxwell_error,
+    print_note,
+    print_warning,
+    printable,
+)
 from maxwell.errors import NodeError
 from maxwell.util.signal_wakeup import wake_on_signals
 

@@ -16,13 +16,19 @@ from maxwell.cli.daemon_connection import (
     complete_node_process,
     connect,
     node_option,
-    print_json,
     reading_run,
     single_run_option,
 )
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.advised_commands import with_node
-from maxwell.cli.ui.console import print_data, print_note, print_warning, printable, stdout_console
+from maxwell.cli.ui.console import (
+    print_data,
+    print_json,
+    print_note,
+    print_warning,
+    printable,
+    stdout_console,
+)
 from maxwell.errors import ConfigError, MaxwellError, NodeError, choices_hint
 from maxwell.records.model_bill import total
 from maxwell.records.run_directory import RunDirectory, latest_run_directory

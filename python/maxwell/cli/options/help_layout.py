@@ -7,14 +7,16 @@ it for both flags. A longer one is a `Command`, and has a page in `short_pages`.
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import click
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 
+_Function = TypeVar("_Function", bound="Callable[..., Any]")
 OTHER_HEADING: Final = "Options"
 
 
@@ -30,6 +32,11 @@ class Option(click.Option):
     ) -> None:
         super().__init__(param_decls, **attributes)
         self.heading: Final = heading
+
+
+def options_under(heading: str) -> Callable[..., Callable[[_Function], _Function]]:
+    """Returns a variant of `click.option` whose options `--help` lists under `heading`."""
+    return partial(click.option, cls=Option, heading=heading)
 
 
 class ShortPage(NamedTuple):

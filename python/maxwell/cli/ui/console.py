@@ -155,6 +155,15 @@ def print_hint(message: str) -> None:
     _labelled("hint", "bold cyan", message)
 
 
+def print_json(data: object) -> None:
+    """Prints indented JSON to stdout."""
+    import msgspec
+
+    from maxwell.util.inert_json import inert_json
+
+    sys.stdout.write(msgspec.json.format(inert_json(data), indent=2).decode() + "\n")
+
+
 def print_note(message: str) -> None:
     """Prints an uncoloured line to stderr without creating a rich console."""
     text = printable(with_node(message))
