@@ -247,7 +247,7 @@ lint-python: lint-ruff $(LINT_STAMP)
 	PYTHONPATH=python $(BIN)/lint-imports --no-cache --no-logo
 
 .PHONY: client-generate
-client-generate: $(LINT_STAMP) ## Generates client/sync.py from client/aio.py.
+client-generate: $(LINT_STAMP) ## Generates the synchronous client from the asyncio client.
 	@$(PY) tools/generate_sync_client.py
 
 lint-types: $(LINT_STAMP)

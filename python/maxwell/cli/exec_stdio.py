@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.cli.ui.console import print_maxwell_error
 from maxwell.client.exec_protocol import INPUT_BYTES_MAX
+from maxwell.client.transport_sync import start_writing
 from maxwell.errors import ConfigError, MaxwellError
 from maxwell.util import fdio
 from maxwell.util.raw_terminal import raw_terminal, window_size
@@ -40,7 +41,7 @@ def attach(running: SyncExec, *, interactive: bool, tty: bool) -> int:
             if interactive:
                 if tty:
                     stack.enter_context(raw_terminal())
-                running.feed(_read_stdin())
+                start_writing(lambda: running.feed(_read_stdin()))
             for descriptor, data in running:
                 _write(descriptor, data)
     except MaxwellError as error:

@@ -1,23 +1,27 @@
-"""Runs a command inside a job, with the asyncio client."""
+"""Runs a command inside a job, with the asyncio client.
+
+`tools/generate_sync_client.py` derives `exec_sync.py` from this module.
+"""
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
-import aiohttp
-
 from maxwell.client import exec_protocol, requests
+from maxwell.client.transport_aio import line_reader, read_while_writing
 from maxwell.errors import NodeError
 from maxwell.records.api.exec_models import ExecInput
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+    from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Sequence
     from typing import Unpack
 
+    from aiohttp import ClientResponse
+
     from maxwell.client.aio import AsyncNode
-    from maxwell.client.exec_protocol import ExecOptions, ExecResult, ExecState
+    from maxwell.client.exec_protocol import ExecOptions, ExecResult
 
 
 class AsyncExec:
@@ -26,10 +30,11 @@ class AsyncExec:
     Other tasks may send input and signals meanwhile. Both are ignored after the exit.
     """
 
-    def __init__(self, node: AsyncNode, state: ExecState, response: aiohttp.ClientResponse) -> None:
+    def __init__(self, node: AsyncNode, name: str, response: ClientResponse) -> None:
         self._node = node
-        self._state = state
-        self._response = response
+        self._state = exec_protocol.ExecState(node.address, name)
+        self._read_line = line_reader(response)
+        self._input_error: Exception | None = None
 
     @property
     def exit_code(self) -> int | None:
@@ -43,7 +48,9 @@ class AsyncExec:
 
     async def __aiter__(self) -> AsyncIterator[tuple[int, bytes]]:
         while self.exit_code is None:
-            if output := self._state.feed(await _read_line(self._response)):
+            if self._input_error is not None:
+                raise self._input_error
+            if output := await self._read_event():
                 yield output
 
     async def _wait_for_pid(self, command: str | Sequence[str]) -> int:
@@ -51,7 +58,7 @@ class AsyncExec:
         while self._state.pid is None:
             if self.exit_code is not None:
                 raise exec_protocol.start_failure(command, self._state, text)
-            if output := self._state.feed(await _read_line(self._response)):
+            if output := await self._read_event():
                 text = output[1]
         return self._state.pid
 
@@ -64,6 +71,17 @@ class AsyncExec:
             if not await self._send(body):
                 return False
         return True
+
+    async def feed(self, chunks: Iterable[bytes | str]) -> None:
+        """Sends all input, and closes it. A failure is also raised to whoever reads the output."""
+        try:
+            for chunk in chunks:
+                if not await self.write(chunk):
+                    return
+            await self.close_stdin()
+        except Exception as error:
+            self._input_error = error
+            raise
 
     async def close_stdin(self) -> None:
         """Ends the input. A terminal receives Ctrl-D."""
@@ -85,6 +103,9 @@ class AsyncExec:
                 raise
             return False
 
+    async def _read_event(self) -> tuple[int, bytes] | None:
+        return self._state.feed(await self._read_line())
+
 
 @asynccontextmanager
 async def stream(
@@ -103,9 +124,9 @@ async def stream(
     async with node.opened(
         "POST", path, body, silence_max_s=exec_protocol.SILENCE_MAX_S
     ) as response:
-        state = exec_protocol.ExecState(node.address, name)
-        state.feed(await _read_line(response))
-        yield AsyncExec(node, state, response)
+        running = AsyncExec(node, name, response)
+        await running._read_event()  # pyright: ignore[reportPrivateUsage]
+        yield running
 
 
 async def detach(
@@ -136,14 +157,8 @@ async def run(
     """Runs a command to its end and collects its output."""
     output = exec_protocol.ExecOutput(bytes_max)
     async with stream(node, name, command, stdin=bool(input), **options) as running:
-        reading = asyncio.create_task(_read_all(running, output))
-        writing = asyncio.create_task(_write_all(running, input))
-        try:
-            await asyncio.gather(reading, writing)
-        finally:
-            reading.cancel()
-            writing.cancel()
-            await asyncio.gather(reading, writing, return_exceptions=True)
+        write = partial(running.feed, [input]) if input else None
+        await read_while_writing(partial(_read_all, running, output), write)
     result = output.result(running.exit_code, timed_out=running.timed_out)
     if check:
         exec_protocol.require_success(command, result)
@@ -153,15 +168,3 @@ async def run(
 async def _read_all(running: AsyncExec, output: exec_protocol.ExecOutput) -> None:
     async for part in running:
         output.add(*part)
-
-
-async def _write_all(running: AsyncExec, data: bytes | str | None) -> None:
-    if data and await running.write(data):
-        await running.close_stdin()
-
-
-async def _read_line(response: aiohttp.ClientResponse) -> bytes:
-    try:
-        return await response.content.readline()
-    except (aiohttp.ClientError, OSError):
-        return b""

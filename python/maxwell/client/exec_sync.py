@@ -1,13 +1,14 @@
+# Generated from exec_aio.py by tools/generate_sync_client.py. Do not edit.
 """Runs a command inside a job, with the synchronous client."""
 
 from __future__ import annotations
 
-import threading
-from contextlib import contextmanager, suppress
-from http.client import HTTPException
-from typing import TYPE_CHECKING, Final
+from contextlib import contextmanager
+from functools import partial
+from typing import TYPE_CHECKING
 
 from maxwell.client import exec_protocol, requests
+from maxwell.client.transport_sync import line_reader, read_while_writing
 from maxwell.errors import NodeError
 from maxwell.records.api.exec_models import ExecInput
 
@@ -19,8 +20,6 @@ if TYPE_CHECKING:
     from maxwell.client.exec_protocol import ExecOptions, ExecResult
     from maxwell.client.sync import SyncNode
 
-_READ_BYTES: Final = 128 << 10
-
 
 class SyncExec:
     """A command inside a job. Iterating yields `(1, stdout)` and `(2, stderr)` until it exits.
@@ -30,10 +29,9 @@ class SyncExec:
 
     def __init__(self, node: SyncNode, name: str, response: HTTPResponse) -> None:
         self._node = node
-        self._lines = _read_lines(response)
         self._state = exec_protocol.ExecState(node.address, name)
+        self._read_line = line_reader(response)
         self._input_error: Exception | None = None
-        self._read_event()
 
     @property
     def exit_code(self) -> int | None:
@@ -66,21 +64,18 @@ class SyncExec:
 
         As with a pipe, this waits for the command, which may be waiting for its output to be read.
         """
-        return all(map(self._send, exec_protocol.split_input(data)))
+        return all(self._send(body) for body in exec_protocol.split_input(data))
 
-    def feed(self, chunks: Iterable[bytes | str]) -> threading.Thread:
-        """Sends all input from a new thread, and closes it. Iterating raises any failure."""
-
-        def send() -> None:
-            try:
-                if all(map(self.write, chunks)):
-                    self.close_stdin()
-            except Exception as error:
-                self._input_error = error
-
-        thread = threading.Thread(target=send, daemon=True)
-        thread.start()
-        return thread
+    def feed(self, chunks: Iterable[bytes | str]) -> None:
+        """Sends all input, and closes it. A failure is also raised to whoever reads the output."""
+        try:
+            for chunk in chunks:
+                if not self.write(chunk):
+                    return
+            self.close_stdin()
+        except Exception as error:
+            self._input_error = error
+            raise
 
     def close_stdin(self) -> None:
         """Ends the input. A terminal receives Ctrl-D."""
@@ -96,23 +91,14 @@ class SyncExec:
 
     def _send(self, body: ExecInput) -> bool:
         try:
-            return self._node.ask(self._state.request(body)).is_stdin_open
+            return (self._node.ask(self._state.request(body))).is_stdin_open
         except NodeError as error:
             if error.code != exec_protocol.NOT_RUNNING:
                 raise
             return False
 
     def _read_event(self) -> tuple[int, bytes] | None:
-        return self._state.feed(next(self._lines, b""))
-
-
-def _read_lines(response: HTTPResponse) -> Iterator[bytes]:
-    """Yields lines until the connection ends. `readline` would read 8 KiB at a time."""
-    rest = b""
-    with suppress(OSError, HTTPException):
-        while data := response.read1(_READ_BYTES):
-            *lines, rest = (rest + data).split(b"\n")
-            yield from lines
+        return self._state.feed(self._read_line())
 
 
 @contextmanager
@@ -129,10 +115,10 @@ def stream(
     """Starts a command, or follows one by its process ID. Leaving ends it unless it is detached."""
     body = exec_protocol.start_body(command, options, stdin=stdin, tty=tty, size=size)
     path = requests.process_path(name, "/exec")
-    with node.opened(
-        "POST", path, [body], length=len(body), silence_max_s=exec_protocol.SILENCE_MAX_S
-    ) as response:
-        yield SyncExec(node, name, response)
+    with node.opened("POST", path, body, silence_max_s=exec_protocol.SILENCE_MAX_S) as response:
+        running = SyncExec(node, name, response)
+        running._read_event()  # pyright: ignore[reportPrivateUsage]
+        yield running
 
 
 def detach(
@@ -163,12 +149,14 @@ def run(
     """Runs a command to its end and collects its output."""
     output = exec_protocol.ExecOutput(bytes_max)
     with stream(node, name, command, stdin=bool(input), **options) as running:
-        feeding = running.feed([input]) if input else None
-        for part in running:
-            output.add(*part)
-    if feeding is not None:
-        feeding.join()  # Its connection must be back in the pool before the client closes.
+        write = partial(running.feed, [input]) if input else None
+        read_while_writing(partial(_read_all, running, output), write)
     result = output.result(running.exit_code, timed_out=running.timed_out)
     if check:
         exec_protocol.require_success(command, result)
     return result
+
+
+def _read_all(running: SyncExec, output: exec_protocol.ExecOutput) -> None:
+    for part in running:
+        output.add(*part)

@@ -180,6 +180,30 @@ async def writing_input(
                 await writing
 
 
+async def read_while_writing(
+    read: Callable[[], Awaitable[None]], write: Callable[[], Awaitable[None]] | None
+) -> None:
+    """Runs both functions at once. If one fails, the other is cancelled."""
+    tasks = [asyncio.ensure_future(function()) for function in (read, write) if function]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def line_reader(response: aiohttp.ClientResponse) -> Callable[[], Awaitable[bytes]]:
+    """Returns a function that reads the next line; empty once the connection ends or fails."""
+
+    async def read() -> bytes:
+        with suppress(aiohttp.ClientError, OSError):
+            return await response.content.readline()
+        return b""
+
+    return read
+
+
 def _tcp_socket(address: tuple[int, int, int, str, object]) -> socket.socket:
     return keep_alive(socket.socket(*address[:3]))
 

@@ -8,9 +8,11 @@ from __future__ import annotations
 import operator
 import select
 import socket
+import threading
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -168,6 +170,39 @@ def writing_input(write: Callable[[bytes], None], data: bytes | None) -> Generat
         if writing is not None:
             with suppress(NodeError):  # The process may exit before reading all input.
                 writing.result()
+
+
+def start_writing(write: Callable[[], None]) -> threading.Thread:
+    """Runs `write` in a thread that does not delay the exit. `write` must report its own errors."""
+
+    def run() -> None:
+        with suppress(Exception):
+            write()
+
+    thread = threading.Thread(target=run, daemon=True)
+    thread.start()
+    return thread
+
+
+def read_while_writing(read: Callable[[], None], write: Callable[[], None] | None) -> None:
+    """Runs both functions at once. `read` must raise any failure of `write`."""
+    writing = None if write is None else start_writing(write)
+    read()
+    if writing is not None:
+        writing.join()  # Its connection must be back in the pool before the client closes.
+
+
+def line_reader(response: HTTPResponse) -> Callable[[], bytes]:
+    """Returns a function that reads the next line; empty once the connection ends or fails."""
+
+    def lines() -> Iterator[bytes]:
+        rest = b""
+        with suppress(OSError, HTTPException):
+            while data := response.read1(2 * _READ_BYTES):  # `readline` would read 8 KiB at a time.
+                *complete, rest = (rest + data).split(b"\n")
+                yield from complete
+
+    return partial(next, lines(), b"")
 
 
 def _reply(response: HTTPResponse) -> requests.RawResponse:
