@@ -39,12 +39,10 @@ class Offer:
 class OfferBook:
     """The capacity offers that an overheating node has received from its peers."""
 
-    __slots__ = ("discount_w", "offers")
+    __slots__ = ("offers",)
 
     def __init__(self) -> None:
         self.offers: list[Offer] = []
-        self.discount_w = 0.0
-        """Total power placed through offers, to which the evacuation discount applies."""
 
     def add(self, offer: Offer) -> bool:
         """Stores a capacity offer; returns False for a duplicate or if `OFFERS_MAX` is reached."""
@@ -71,7 +69,6 @@ class OfferBook:
             if process.avoid.get(offer.node, 0) > now_ms:
                 continue
             offer.left_w -= process.watts
-            self.discount_w += process.watts
             assert offer.left_w >= 0, "assigned more power than the peer offered"
             return offer
         return None

@@ -12,8 +12,9 @@ permitted, and signals otherwise.
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import TYPE_CHECKING, Final
+
+from maxwell.util.lazy import lazy_names
 
 if TYPE_CHECKING:
     from maxwell.lab.experiment_workload import Kind, Plan
@@ -22,14 +23,10 @@ if TYPE_CHECKING:
     from maxwell.lab.scheduler_comparison_sweep import Sweep, leech_sweep
 
 _LAZY_EXPORTS: Final = {
-    "scientist_vs_leech": "maxwell.lab.scheduler_comparison",
-    "Kind": "maxwell.lab.experiment_workload",
-    "Plan": "maxwell.lab.experiment_workload",
-    "Experiment": "maxwell.lab.scheduler_comparison_result",
-    "GuestResult": "maxwell.lab.scheduler_comparison_result",
-    "Side": "maxwell.lab.scheduler_comparison_result",
-    "Sweep": "maxwell.lab.scheduler_comparison_sweep",
-    "leech_sweep": "maxwell.lab.scheduler_comparison_sweep",
+    "maxwell.lab.experiment_workload": ("Kind", "Plan"),
+    "maxwell.lab.scheduler_comparison": ("scientist_vs_leech",),
+    "maxwell.lab.scheduler_comparison_result": ("Experiment", "GuestResult", "Side"),
+    "maxwell.lab.scheduler_comparison_sweep": ("Sweep", "leech_sweep"),
 }
 
 __all__ = [
@@ -43,10 +40,4 @@ __all__ = [
     "scientist_vs_leech",
 ]
 
-
-def __getattr__(name: str) -> object:
-    """Imports a public name lazily."""
-    module = _LAZY_EXPORTS.get(name)
-    if module is None:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(module), name)
+__getattr__, __dir__ = lazy_names(__name__, _LAZY_EXPORTS)

@@ -21,7 +21,6 @@ class Replay(msgspec.Struct, kw_only=True):
 
     alarm: str = ""
     """The first reason to evacuate the node: `hot`, `rising`, `fan` or an empty string."""
-    alarm_ms: int | None = None
     share_min_ppm: int = PPM
     """The lowest share of each core that jobs would get."""
     cap_min_ppm: int = PPM
@@ -55,7 +54,7 @@ def replay(
         if warning := heat.epoch(now_ms - start_ms, trace[index][2]).warning:
             result.warnings += (warning,)
         if not result.alarm and heat.alarm:
-            result.alarm, result.alarm_ms = heat.alarm, now_ms
+            result.alarm = heat.alarm
         result.share_min_ppm = min(result.share_min_ppm, PPM * PPM // heat.reserve_ppm)
         result.cap_min_ppm = min(result.cap_min_ppm, heat.cap_ppm)
     return result

@@ -47,7 +47,6 @@ class UdpTransport(DatagramLink, asyncio.DatagramProtocol):
         self._loss = loss
         self._tasks: set[asyncio.TimerHandle] = set()
         self._start_ns = time.monotonic_ns()
-        self.dropped = 0
 
     def now_ms(self) -> int:
         """Milliseconds since the start, monotonic."""
@@ -79,7 +78,6 @@ class UdpTransport(DatagramLink, asyncio.DatagramProtocol):
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
         if self._loss and self._rng.random() < self._loss:
-            self.dropped += 1
             return
         self.receive(self.now_ms(), data, (addr[0], addr[1]))
         self.drain()

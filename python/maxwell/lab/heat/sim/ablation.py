@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
 UTILISATIONS: Final = (0.65, 0.75, 0.85, 0.90)
+FAIL_RATIO: Final = 0.05
+"""The fraction of nodes that fail."""
 REFERENCE: Final = "forced-only"
 
 
@@ -67,9 +69,6 @@ def run_ablation(
     *,
     nodes: int = 40,
     seeds: int = 20,
-    utilisations: Sequence[float] = UTILISATIONS,
-    policies: Sequence[str] = ABLATION,
-    fail_ratio: float = 0.05,
     scenario: str = "fan-death",
     progress: Callable[[str], None] | None = None,
 ) -> Iterator[Row]:
@@ -77,28 +76,26 @@ def run_ablation(
 
     Args:
         seeds: number of seeds, starting from 1.
-        fail_ratio: fraction of nodes that fail.
         progress: called with a status message before each row is computed.
     """
-    for utilisation in utilisations:
+    for utilisation in UTILISATIONS:
         kept: dict[str, list[float]] = {}
         rows: list[tuple[str, list[dict[str, float | None]]]] = []
-        for policy in policies:
+        for policy in ABLATION:
             if progress is not None:
                 progress(f"utilisation {utilisation:.2f}, {policy}, {seeds} seeds")
             reports: list[dict[str, float | None]] = []
             for seed in range(1, seeds + 1):
                 config = sim_config(
                     nodes=nodes, scenario=scenario, policy=policy, seed=seed,
-                    utilisation=utilisation, fail_ratio=fail_ratio,
+                    utilisation=utilisation, fail_ratio=FAIL_RATIO,
                 )  # fmt: skip
                 report, _ = run_config(config)
                 reports.append(msgspec.to_builtins(report))
             kept[policy] = [float(r["value_kept_ratio"] or 0) for r in reports]
             rows.append((policy, reports))
-        base = kept.get(REFERENCE)
         for policy, reports in rows:
-            yield _row(utilisation, policy, reports, kept[policy], base)
+            yield _row(utilisation, policy, reports, kept[policy], kept[REFERENCE])
 
 
 def _row(
@@ -106,14 +103,14 @@ def _row(
     policy: str,
     reports: list[dict[str, float | None]],
     kept: list[float],
-    base: list[float] | None,
+    base: list[float],
 ) -> Row:
     def column(name: str) -> list[float]:
         return [float(value) for r in reports if (value := r[name]) is not None]
 
     shed = column("shed90_after_fault_s")
     frozen = [float((r["frozen_distress"] or 0) + (r["frozen_price"] or 0)) for r in reports]
-    paired = [] if base is None else [a - b for a, b in zip(kept, base, strict=True)]
+    paired = [a - b for a, b in zip(kept, base, strict=True)]
     return Row(
         utilisation=utilisation,
         policy=policy,

@@ -29,7 +29,6 @@ class Network:
         "dead",
         "off",
         "packets",
-        "packets_lost",
     )
 
     def __init__(self, scenario: Scenario, nodes: int, rng: Random) -> None:
@@ -38,7 +37,6 @@ class Network:
         self._half = nodes // 2
         self.bytes_sent = 0
         self.packets = 0
-        self.packets_lost = 0
         self.off = scenario.gossip_off
         self.dead: frozenset[int] = frozenset()
         """Disconnected nodes, which neither send nor receive."""
@@ -52,7 +50,6 @@ class Network:
         self.bytes_sent += size + OVERHEAD_BYTES
         random = self._rng.random
         if self.off or target in self.dead or random() < self._scenario.loss:
-            self.packets_lost += 1
             return ()
         # Latency is 1 ms plus an exponential tail with mean 0.5 ms, capped at 10 ms.
         at = now_ms + 1 + min(10, int(-0.5 * log(1.0 - random())))
@@ -63,7 +60,6 @@ class Network:
             start, end = scenario.partition_s
             apart = (source < self._half) != (target < self._half)
             if apart and start * 1_000 <= now_ms < end * 1_000:
-                self.packets_lost += 1
                 return ()
         if scenario.reorder and random() < scenario.reorder:
             at += int(200 * random())
