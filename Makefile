@@ -38,14 +38,10 @@ unexport PYTHONPATH PYTHONHOME
 # Without a bytecode cache, every pytest worker recompiles all test modules.
 unexport PYTHONDONTWRITEBYTECODE
 
-# The first interpreter that is Python 3.11 or later. Set PYTHON to try another one first.
-# Distributions build Python with profile-guided optimisation, which pyenv omits by default, so
-# theirs is preferred if it can create a virtual environment without a further package.
-first_python = $(shell for p in $(1); do \
-	"$$p" -c 'import $(2), sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && { echo "$$p"; break; }; done)
-HOST_PYTHON := $(or $(call first_python,$(PYTHON),sys), \
-	$(call first_python,/usr/bin/python3.11 /usr/bin/python3,ensurepip), \
-	$(call first_python,python3.11 python3 python3.12 python3.13 python3.14,sys))
+# The first interpreter that is Python 3.14 or later. Set PYTHON to try another one first.
+IS_SUPPORTED_PYTHON := -c 'import sys; sys.exit(sys.version_info < (3, 14))'
+HOST_PYTHON := $(shell for p in $(PYTHON) python3.14 python3; do \
+	"$$p" $(IS_SUPPORTED_PYTHON) 2>/dev/null && { echo "$$p"; break; }; done)
 
 RUST_SOURCES := $(shell find $(filter-out crates/verifier,$(wildcard crates/*)) -name '*.rs' -o -name Cargo.toml 2>/dev/null) \
 	$(wildcard Cargo.toml Cargo.lock rust-toolchain.toml .cargo/config.toml)
@@ -59,17 +55,17 @@ help: ## Lists the targets.
 .PHONY: check-host
 check-host:
 	@if [ -z "$(HOST_PYTHON)" ]; then \
-		printf 'error: no Python 3.11 or later: found %s\n\nhint: apt-get install python3.11, or put python3.11 on PATH\n' \
+		printf 'error: no Python 3.14 or later: found %s\n\nhint: put python3.14 on PATH, for example with `uv python install 3.14`\n' \
 			"$$(python3 --version 2>&1 || echo none)" >&2; exit 1; fi
 	@if ! command -v cargo >/dev/null; then \
-		printf 'error: no Rust tool chain: cargo is not on PATH\n\nhint: install Rust 1.95 or later from https://rustup.rs\n' >&2; exit 1; fi
+		printf 'error: no Rust tool chain: cargo is not on PATH\n\nhint: install Rust 1.100 or later from https://rustup.rs\n' >&2; exit 1; fi
 	@PYTHON="$(HOST_PYTHON)" .ci/system-packages cc venv
 
 # Install maturin first, so that Rust compiles while uv installs the other packages.
 INSTALL := tools/install-packages
 BASE_STAMP := $(STAMPS)/installers
 $(BASE_STAMP): | check-host
-	@if [ ! -x $(PY) ] || ! $(PY) -c 'import sys; sys.exit(sys.version_info < (3, 11))'; then \
+	@if [ ! -x $(PY) ] || ! $(PY) $(IS_SUPPORTED_PYTHON); then \
 		rm -rf $(VENV); $(HOST_PYTHON) -m venv $(VENV); fi
 	@$(PY) -m pip install --quiet $$(grep -E '^(maturin|uv)==' requirements/run.txt)
 	@mkdir -p $(@D) && touch $@
@@ -415,26 +411,26 @@ $(FRAMEWORKS_STAMP): | $(BASE_STAMP)
 	@$(INSTALL) $(FRAMEWORKS)/venv --requirement requirements/frameworks.txt
 	@mkdir -p $(@D) && touch $@
 
+# CrewAI has no release for Python 3.14.
+HARNESS_PYTHON := $(FRAMEWORKS)/python/bin/python
+$(HARNESS_PYTHON):
+	@if ! command -v micromamba >/dev/null; then \
+		printf 'error: micromamba is not on PATH\n\nhint: install it, to have Python 3.13 installed\n' >&2; exit 1; fi
+	micromamba create --quiet --yes --prefix '$(CURDIR)/$(FRAMEWORKS)/python' --channel conda-forge python=3.13
+
 HARNESSES_STAMP := build/stamps/harnesses-$(call pins,requirements/harnesses.txt)
-$(HARNESSES_STAMP): | $(BASE_STAMP)
+$(HARNESSES_STAMP): | $(BASE_STAMP) $(HARNESS_PYTHON)
 	@rm -f build/stamps/harnesses-*
 	@echo "Installing agent harnesses into $(FRAMEWORKS)"
-	@$(HOST_PYTHON) -m venv --clear $(FRAMEWORKS)/harnesses
+	@$(HARNESS_PYTHON) -m venv --clear $(FRAMEWORKS)/harnesses
 	@$(INSTALL) $(FRAMEWORKS)/harnesses --requirement requirements/harnesses.txt
 	@mkdir -p $(@D) && touch $@
 
-# Harbor needs a newer Python than Maxwell does.
-HARBOR_PYTHON := $(or $(shell python3.12 -c 'import sys; print(sys.executable)' 2>/dev/null),$(FRAMEWORKS)/python/bin/python)
-$(FRAMEWORKS)/python/bin/python:
-	@if ! command -v micromamba >/dev/null; then \
-		printf 'error: python3.12 is not on PATH\n\nhint: install it, or micromamba to have it installed\n' >&2; exit 1; fi
-	micromamba create --quiet --yes --prefix '$(CURDIR)/$(FRAMEWORKS)/python' --channel conda-forge python=3.12
-
 HARBOR_STAMP := build/stamps/harbor-$(call pins,requirements/harbor.txt)
-$(HARBOR_STAMP): | $(BASE_STAMP) $(HARBOR_PYTHON)
+$(HARBOR_STAMP): | $(BASE_STAMP)
 	@rm -f build/stamps/harbor-*
 	@echo "Installing Harbor into $(FRAMEWORKS)"
-	@$(HARBOR_PYTHON) -m venv --clear --without-pip $(FRAMEWORKS)/harbor
+	@$(HOST_PYTHON) -m venv --clear --without-pip $(FRAMEWORKS)/harbor
 	@$(INSTALL) $(FRAMEWORKS)/harbor --requirement requirements/harbor.txt
 	@mkdir -p $(@D) && touch $@
 
@@ -472,7 +468,6 @@ test-one-framework: $(DEV_STAMP) build $(ONE_FRAMEWORK_STAMP) ## Runs only the O
 	MAXWELL_TEST_FRAMEWORKS='$(CURDIR)/$(ONE_FRAMEWORK)' tools/loopback-only $(PY) -m pytest --tier ci tests/frameworks
 
 # The native module uses the stable ABI, so the newest Python imports it from the source tree.
-# The pinned NumPy has no wheel for it.
 NEWEST_VERSION := 3.15
 NEWEST := build/python-$(NEWEST_VERSION)
 NEWEST_PINS := requirements/run.txt requirements/extras.txt requirements/dev.txt
@@ -484,7 +479,7 @@ $(NEWEST_STAMP): | $(BASE_STAMP)
 		printf 'error: micromamba is not on PATH\n\nhint: install it, to have Python $(NEWEST_VERSION) installed\n' >&2; exit 1; fi
 	micromamba create --quiet --yes --prefix '$(CURDIR)/$(NEWEST)/base' --channel conda-forge python=$(NEWEST_VERSION)
 	@$(NEWEST)/base/bin/python -m venv --without-pip $(NEWEST)/venv
-	@{ grep -vE '^(maturin|numpy|uv)==' requirements/run.txt; echo httpx; \
+	@{ grep -vE '^(maturin|uv)==' requirements/run.txt; echo httpx; \
 		grep -hE '^($(NEWEST_PACKAGES))==' $(NEWEST_PINS); } >$(NEWEST)/requirements.txt
 	@$(INSTALL) $(NEWEST)/venv --only-binary :all: --requirement $(NEWEST)/requirements.txt
 	@echo '$(CURDIR)/python' >$(NEWEST)/venv/lib/python$(NEWEST_VERSION)/site-packages/maxwell.pth
@@ -522,7 +517,7 @@ export MAXWELL_BENCH_TORCH_PYTHON ?= $(CURDIR)/$(TORCH)
 $(CURDIR)/$(TORCH):
 	@if ! command -v micromamba >/dev/null; then \
 		printf 'error: micromamba is not on PATH\n\nhint: install it, or set MAXWELL_BENCH_TORCH_PYTHON to a Python that has torch and transformers\n' >&2; exit 1; fi
-	micromamba create --quiet --yes --prefix '$(CURDIR)/build/torch' --channel conda-forge python=3.11 pytorch-cpu=2.13.0 transformers=5.17.0
+	micromamba create --quiet --yes --prefix '$(CURDIR)/build/torch' --channel conda-forge python=3.14 pytorch-cpu=2.13.0 transformers=5.17.0
 
 BENCH ?=
 .PHONY: bench
@@ -588,7 +583,7 @@ dist: dist-native ## Builds the x86-64 and Arm64 wheels and the source archive i
 dist-native: wheel
 	@PATH="$(CURDIR)/$(BIN):$$PATH" PYTHONPATH=tools $(PY) -Bc 'import build_backend; build_backend.build_sdist("dist")'
 
-wheel: $(COMPILER_STAMP) samples agent ## Builds only this architecture's manylinux_2_28 wheel, for Python 3.11 and later.
+wheel: $(COMPILER_STAMP) samples agent ## Builds only this architecture's manylinux_2_28 wheel, for Python 3.14 and later.
 	$(share_target_dir)
 	@rm -rf dist
 	PATH="$(CURDIR)/$(BIN):$$PATH" tools/manylinux-wheel dist

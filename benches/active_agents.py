@@ -21,7 +21,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from statistics import median
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from harness import emit, note, parse_options, percentile
 from harness.agent_calls import CHUNKS, LARGE, MEDIUM, SMALL
@@ -44,8 +44,6 @@ LARGE_AT_ONCE: Final = 32
 CONTROL_AGENTS: Final = 20
 EXTRA_DELAY_MS_MAX: Final = 25
 FORMATS: Final = {"openai": "OpenAI", "anthropic": "Anthropic"}
-
-_Measured = TypeVar("_Measured")
 
 
 class Capacity(NamedTuple):
@@ -185,12 +183,12 @@ class Workload:
         return Capacity(served, "nothing failed")
 
 
-def beside_nginx(
-    rig: Rig, count: int, measure: Callable[[Target], Awaitable[_Measured]]
-) -> tuple[_Measured, _Measured | None]:
+def beside_nginx[Measured](
+    rig: Rig, count: int, measure: Callable[[Target], Awaitable[Measured]]
+) -> tuple[Measured, Measured | None]:
     """Returns the results of a new node and, if it is installed, of a new nginx."""
 
-    async def run(target: Target) -> _Measured:
+    async def run(target: Target) -> Measured:
         try:
             return await measure(target)
         finally:

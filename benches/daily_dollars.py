@@ -17,7 +17,7 @@ import sys
 from pathlib import Path
 from random import Random
 from statistics import mean
-from typing import Final, TypeAlias
+from typing import Final
 
 from harness import REPOSITORY, emit, emit_machine, note
 
@@ -41,7 +41,7 @@ BUDGET_DIVISOR: Final = 4
 GAIN_MIN: Final = 1.1
 SLOWNESS: Final = 10
 
-Batches: TypeAlias = list[list[Outcome]]
+type Batches = list[list[Outcome]]
 
 
 def recorded(directory: Path, name: str) -> Batches:

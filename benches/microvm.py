@@ -187,7 +187,9 @@ def run_work(directory: Path, steps: int, *, with_bare: bool) -> tuple[list[list
         kernel_s = tree_cpu_s(parent_of(parent_of(monitors[0])))
         for process in processes:
             process.communicate()
-    usages = [[Usage(*map(operator.sub, b, a)) for a, b in pairwise(x)] for x in samples]
+    usages = [
+        [Usage(*map(operator.sub, b, a, strict=True)) for a, b in pairwise(x)] for x in samples
+    ]
     (record,) = json.loads((out / "report.json").read_text())["processes"]
     return usages, Bill(int(record["cpu_ns"]) / 1e9, kernel_s)
 

@@ -20,7 +20,7 @@ from __future__ import annotations
 import logging
 import tempfile
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
 import onnx
@@ -35,17 +35,17 @@ from maxwell.proofs.range_analysis import accumulator_bounds
 if TYPE_CHECKING:
     from numpy.typing import NDArray
 
-Floats: TypeAlias = "NDArray[np.float32]"
+type Floats = NDArray[np.float32]
 
 INPUTS = 10_000
 CALIBRATION = 128
 CHUNK_CELLS = 1 << 22
-ort = cast(Any, onnxruntime)  # its types are incomplete
+ort = cast("Any", onnxruntime)  # its types are incomplete
 
 
 def quantised(source: bytes, samples: Floats, folder: Path, input_name: str) -> Path:
     """Quantises a model with onnxruntime and returns the output path."""
-    quantiser = cast(Any, quantization)
+    quantiser = cast("Any", quantization)
 
     class Samples(quantiser.CalibrationDataReader):
         def __init__(self) -> None:

@@ -18,7 +18,7 @@ from functools import partial
 from heapq import heappop, heappush
 from math import exp, log
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 from msgspec.structs import replace
@@ -39,7 +39,7 @@ from maxwell.records.pick import MARGIN_POINTS, Pick
 if TYPE_CHECKING:
     from maxwell.records.pick import Goal
 
-Array: TypeAlias = NDArray[np.float64]
+type Array = NDArray[np.float64]
 TASKS: Final = 300
 SUBSET_SIZES: Final = (25, 35, 50, 71, 100, 141, 200, 283, 400, 566)
 BASELINE_DRAWS: Final = 8

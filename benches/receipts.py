@@ -19,7 +19,7 @@ import resource
 import tempfile
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 from harness import REPOSITORY, emit, note, parse_options
 from maxwell.config import parse_fleet
@@ -29,8 +29,6 @@ from maxwell.engine.runner.fleet import run_fleet
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
 TARGET_RATIO = 0.001
 CELLS = 2
@@ -57,7 +55,7 @@ class Stopwatch:
     def __init__(self) -> None:
         self.total_ns = 0
 
-    def around(self, method: Callable[P, R]) -> Callable[P, R]:
+    def around[**P, R](self, method: Callable[P, R]) -> Callable[P, R]:
         """Wraps a method so that its CPU time is added to the total."""
 
         def timed(*args: P.args, **kwargs: P.kwargs) -> R:

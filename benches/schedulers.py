@@ -36,7 +36,7 @@ from functools import partial
 from itertools import product
 from pathlib import Path
 from statistics import mean, median
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from harness import REPOSITORY, emit, note, parse_options, percentile
 from harness.scheduler_jobs import (
@@ -56,8 +56,8 @@ from support.runtimes.vm.nested.identity import in_outer_guest
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-Trial: TypeAlias = "Callable[[Launcher], list[float]]"
-Report: TypeAlias = "Callable[[str], None]"
+type Trial = Callable[[Launcher], list[float]]
+type Report = Callable[[str], None]
 """Prints results once the plan has run, given a prefix for their descriptions."""
 
 BUSY_JOBS: Final = 100

@@ -119,8 +119,6 @@ def main(arguments: list[str] | None = None) -> int:
     OUT.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as directory:
         with tarfile.open(fileobj=io.BytesIO(data)) as archive:
-            # Python has extraction filters since 3.11.4, and Debian 12 has 3.11.2.
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)
             archive.extractall(directory)  # noqa: S202 - its digest has been verified
         root = Path(directory) / "lua-5.4.4" / "src"
         # Including WASI's setjmp.h is a compile error. It is unused, so stub it out.

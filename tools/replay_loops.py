@@ -39,7 +39,7 @@ from functools import partial
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import urlsplit
 
 import msgspec
@@ -58,8 +58,8 @@ if TYPE_CHECKING:
 
     from maxwell.records.model_bill import CallStep
 
-Messages: TypeAlias = list[dict[str, Any]]
-Replay: TypeAlias = "Callable[[Messages], list[CallRecord]]"
+type Messages = list[dict[str, Any]]
+type Replay = Callable[[Messages], list[CallRecord]]
 
 HALVES = ("tuning", "held-out")
 REPEATS = 12

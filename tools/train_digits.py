@@ -21,7 +21,7 @@ import tempfile
 from importlib import import_module
 from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import numpy as np
 import onnx
@@ -30,7 +30,7 @@ from onnx import TensorProto, helper, numpy_helper
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-Floats: TypeAlias = Any
+type Floats = Any
 """A float64 array. Shapes are given in docstrings, since numpy's types cannot express them."""
 
 SEED: Final = 20_261_124
@@ -44,7 +44,7 @@ DECAY: Final = 1e-4
 
 def load() -> tuple[Floats, Floats, Floats, Floats]:
     """Returns training images, labels, test images, labels; images are `(n, 64)` in 0 … 1."""
-    digits = cast(Any, import_module("sklearn.datasets")).load_digits()
+    digits = cast("Any", import_module("sklearn.datasets")).load_digits()
     order = np.random.default_rng(SEED).permutation(len(digits.target))
     x, y = digits.data[order] / 16.0, digits.target[order]
     return x[TEST_IMAGES:], y[TEST_IMAGES:], x[:TEST_IMAGES], y[:TEST_IMAGES]
@@ -182,7 +182,7 @@ def save(path: Path, nodes: list[Any], params: dict[str, Floats], shape: list[An
     )
     model = helper.make_model(graph, opset_imports=[helper.make_opsetid("", 13)])
     model.ir_version = 8
-    cast(Any, onnx.checker).check_model(model)
+    cast("Any", onnx.checker).check_model(model)
     path.write_bytes(model.SerializeToString())
 
 
@@ -225,7 +225,7 @@ def save_cnn(path: Path, p: Sequence[Floats]) -> None:
 
 def quantise_with_onnxruntime(source: Path, target: Path, images: Floats) -> None:
     """Writes a copy of the model quantised by onnxruntime's static quantiser."""
-    quantisation = cast(Any, import_module("onnxruntime.quantization"))
+    quantisation = cast("Any", import_module("onnxruntime.quantization"))
 
     class Images(quantisation.CalibrationDataReader):
         def __init__(self) -> None:

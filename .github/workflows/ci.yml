@@ -16,7 +16,7 @@ jobs:
   ci:
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests create namespaces and cgroups, and need a process that reaps orphans.
       options: --privileged --init
     timeout-minutes: 90

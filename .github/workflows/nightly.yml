@@ -22,6 +22,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: ./.github/actions/python
       - id: list
         shell: bash
         run: |
@@ -36,7 +37,7 @@ jobs:
         shard: ${{ fromJSON(needs.list.outputs.shards) }}
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests create namespaces and cgroups, and need a process that reaps orphans.
       options: --privileged --init
     timeout-minutes: ${{ inputs.size == 'large' && 360 || 120 }}

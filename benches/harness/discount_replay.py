@@ -9,7 +9,7 @@ from collections import Counter
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 import httpx2
 import msgspec
@@ -31,9 +31,9 @@ from support.virtual_crowd import TERMS, Agent
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-Run: TypeAlias = list[list[int]]
+type Run = list[list[int]]
 """The input and output tokens of each call."""
-Json: TypeAlias = dict[str, Any]
+type Json = dict[str, Any]
 
 CLAUDE: Final = "claude-sonnet-4-6"
 GPT: Final = "gpt-5"

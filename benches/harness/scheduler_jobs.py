@@ -11,7 +11,7 @@ import time
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.client.temporary_node import LocalNode
 from maxwell.errors import NodeError
@@ -47,7 +47,7 @@ class Job(NamedTuple):
     weight: int = 100
 
 
-Launcher: TypeAlias = "Callable[[Path], AbstractContextManager[Callable[[Job], object]]]"
+type Launcher = Callable[[Path], AbstractContextManager[Callable[[Job], object]]]
 """Given a directory, provides a function that starts a job there. Ends the jobs on exit."""
 
 

@@ -25,7 +25,7 @@ ASK = "python examples/agents/ask.py gpt-4.1 'Add 2 and 3.'"
 
 
 def wheel_of(architecture):
-    (wheel,) = (REPOSITORY / "dist").glob(f"*-cp311-abi3-manylinux_2_28_{architecture}.whl")
+    (wheel,) = (REPOSITORY / "dist").glob(f"*-cp314-abi3-manylinux_2_28_{architecture}.whl")
     return wheel
 
 

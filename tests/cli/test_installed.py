@@ -111,7 +111,7 @@ def conda_python(version: str, prefix: Path) -> Path:
 
 
 def install_lowest(prefix: Path, request: pytest.FixtureRequest) -> None:
-    python = conda_python("3.11", prefix)
+    python = conda_python("3.14", prefix)
     # uv applies `lowest-direct` only to the requirements that are named here.
     install = [UV, "pip", "install", "--quiet", "--python", python, "--resolution", "lowest-direct"]
     requirements = [request.getfixturevalue("wheel"), *PROJECT["dependencies"]]
@@ -119,7 +119,7 @@ def install_lowest(prefix: Path, request: pytest.FixtureRequest) -> None:
 
 
 def install_newest(prefix: Path, request: pytest.FixtureRequest) -> None:
-    install = [conda_python("3.14", prefix), "-m", "pip", "install", "--quiet", "--no-compile"]
+    install = [conda_python("3.15", prefix), "-m", "pip", "install", "--quiet", "--no-compile"]
     requirement = f"{request.getfixturevalue('wheel')}{ALL_EXTRAS}"
     subprocess.run([*install, *ONLY_BINARY, requirement], check=True)
 
@@ -176,7 +176,7 @@ def shell_environment(environment: Path, home: Path) -> dict[str, str]:
 
 def test_wheel_is_abi3_and_includes_data_files(wheel: Path) -> None:
     assert wheel.name.startswith("maxwell_hypervisor-")
-    assert wheel.name.endswith(f"-cp311-abi3-manylinux_2_28_{platform.machine()}.whl")
+    assert wheel.name.endswith(f"-cp314-abi3-manylinux_2_28_{platform.machine()}.whl")
     names = set(zipfile.ZipFile(wheel).namelist())
     samples = {f"maxwell/samples/{name}.wasm" for name in ("hello", "scientist", "leech", "hog")}
     assert {"maxwell/_native.abi3.so", *samples, *PACKAGED_FILES} - names == set()
@@ -194,7 +194,7 @@ def test_native_module_needs_only_glibc_2_28(wheel: Path, tmp_path: Path) -> Non
     assert 2 <= max(map(int, re.findall(r"@GLIBC_2\.(\d+)", listing))) <= 28
 
 
-@pytest.mark.parametrize("version", ["3.11", "3.12", "3.13", "3.14"])
+@pytest.mark.parametrize("version", ["3.14", "3.15"])
 @pytest.mark.parametrize("machine", ["x86_64", "aarch64"])
 def test_every_dependency_has_a_wheel(version: str, machine: str) -> None:
     target = f"{machine}-manylinux_2_28"

@@ -23,7 +23,7 @@ def fleet(publish, **keys):
 
 def test_accepts_dockers_forms():
     values = [1, "2/tcp", "30:3", "0:4", "127.0.0.1:50:5/TCP", "127.0.0.1::6"]
-    expected = map(PortMapping, range(1, 7), [None, None, 30, 0, 50, 0])
+    expected = map(PortMapping, range(1, 7), [None, None, 30, 0, 50, 0], strict=True)
     assert fleet(values).processes[0].publish == tuple(expected)
 
 

@@ -4,11 +4,11 @@ import gzip
 import json
 import random
 import zlib
+from compression import zstd
 from contextlib import suppress
 
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.parsing.content_encoding import PIECE_BYTES, BodyDecoder
-from maxwell.util.zstd import zstd
 from support.gateway.session import session
 
 BODY = json.dumps({"model": "gpt-4.1", "messages": [{"role": "user", "content": "Hi"}]}).encode()

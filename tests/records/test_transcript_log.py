@@ -3,6 +3,7 @@
 import json
 import os
 import random
+from compression import zstd
 from types import SimpleNamespace
 
 import msgspec
@@ -15,7 +16,6 @@ from maxwell.records.transcript import Exchange
 from maxwell.records.transcript_encoder import TranscriptEncoder
 from maxwell.records.transcript_format import Copies, Entry, Facts, Record
 from maxwell.records.transcript_log import DAMAGED, body_value, read_transcript
-from maxwell.util.zstd import zstd
 from maxwell.views.transcript_turns import turns
 from support.gateway.transcripts import frame_of
 

@@ -10,7 +10,6 @@ from support.traced_memory import retained_bytes, tracing
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(sys.version_info[:2] == (3, 12), reason="interned strings are never freed")
 def test_leak_counts_but_a_rebuilt_table_of_interned_strings_does_not() -> None:
     with tracing():
         for number in itertools.count():

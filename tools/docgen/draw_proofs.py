@@ -37,7 +37,7 @@ def draw(results: list[dict[str, Any]], picture: Path) -> None:
     mpl.rcParams["svg.hashsalt"] = "maxwell"
     from matplotlib import pyplot, ticker
 
-    plt = cast(Any, pyplot)  # its types are incomplete
+    plt = cast("Any", pyplot)  # its types are incomplete
 
     names = [result["case"].partition("_")[2] for result in results]
     figure, axes = plt.subplots(1, len(PANELS), figsize=(12, 0.42 * len(names) + 1.4), sharey=True)

@@ -10,9 +10,9 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import pairwise
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
-Function: TypeAlias = Callable[..., Any]
+type Function = Callable[..., Any]
 
 SWITCH_NAME: Final = "__mutants__"
 _BOUNDARIES: Final[dict[type[ast.cmpop], tuple[Function, str, Function]]] = {

@@ -9,10 +9,7 @@ runs:
       shell: bash
     - run: rustup component add clippy rustfmt
       shell: bash
-    - uses: mamba-org/setup-micromamba@v3
-      with:
-        micromamba-binary-path: /usr/local/bin/micromamba
-        init-shell: none
+    - uses: ./.github/actions/python
     - uses: actions/cache@v5
       with:
         path: |

@@ -33,5 +33,6 @@ pub(crate) fn run(args: &[OsString]) -> io::Result<Infallible> {
     }
     let argv = argv.iter().map(|arg| CString::new(arg.as_bytes()));
     let argv = argv.collect::<Result<Vec<_>, _>>()?;
-    Ok(nix::unistd::execv(argv.first().ok_or_else(invalid)?, &argv)?)
+    let Err(error) = nix::unistd::execv(argv.first().ok_or_else(invalid)?, &argv);
+    Err(error.into())
 }

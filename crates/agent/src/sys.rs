@@ -59,9 +59,7 @@ pub(crate) fn set_nonblocking(fd: impl AsFd) -> io::Result<()> {
 /// Accepts a connection in non-blocking mode.
 pub(crate) fn accept(listener: impl AsFd) -> io::Result<File> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    let fd = accept4(listener.as_fd().as_raw_fd(), flags)?;
-    // SAFETY: `accept4` returned a new descriptor.
-    Ok(unsafe { File::from_raw_fd(fd) })
+    Ok(accept4(listener, flags)?.into())
 }
 
 /// Borrows a descriptor that this process inherited and never closes.

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use biscuit_auth::builder::{Algorithm, AuthorizerBuilder, BiscuitBuilder, BlockBuilder};
 use biscuit_auth::error::Token as TokenError;
-use biscuit_auth::{AuthorizerLimits, KeyPair, PrivateKey, PublicKey, UnverifiedBiscuit};
+use biscuit_auth::{AuthorizerLimits, PrivateKey, PublicKey, UnverifiedBiscuit};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
 use crate::errors::detached;
 
 /// The library's default of 1 ms would reject valid tokens on a busy host. The caller bounds the
-/// work by analysing the token first.
+/// time and the steps by analysing the token first.
 const AUTHORIZE_TIME_MAX: Duration = Duration::from_hours(1);
 
 fn call<T: Send>(
@@ -23,10 +23,6 @@ fn call<T: Send>(
     detached(py, work)
         .and_then(|result| result.map_err(|error| error.to_string()))
         .map_err(PyValueError::new_err)
-}
-
-fn key_pair(private_key: &[u8]) -> Result<KeyPair, TokenError> {
-    Ok(KeyPair::from(&PrivateKey::from_bytes(private_key, Algorithm::Ed25519)?))
 }
 
 /// A token whose signatures have been verified.
@@ -45,7 +41,10 @@ impl Biscuit {
 
     #[staticmethod]
     fn sign(py: Python<'_>, code: &str, private_key: &[u8]) -> PyResult<String> {
-        call(py, || BiscuitBuilder::new().code(code)?.build(&key_pair(private_key)?)?.to_base64())
+        call(py, || {
+            let root = PrivateKey::from_bytes(private_key, Algorithm::Ed25519)?;
+            BiscuitBuilder::new().code(code)?.build(&root)?.to_base64()
+        })
     }
 
     #[staticmethod]
@@ -54,7 +53,8 @@ impl Biscuit {
     }
 
     fn signatures(&self) -> Vec<Vec<u8>> {
-        self.0.revocation_identifiers()
+        // The other forms of ECDSA signatures follow those of the blocks.
+        self.0.revocation_identifiers().into_iter().take(self.0.block_count()).collect()
     }
 
     fn block_source(&self, py: Python<'_>, index: usize) -> PyResult<String> {
@@ -75,6 +75,7 @@ impl Biscuit {
         let limits = AuthorizerLimits {
             max_facts: facts_max,
             max_iterations: iterations_max,
+            max_steps: u64::MAX,
             max_time: AUTHORIZE_TIME_MAX,
         };
         call(py, || {

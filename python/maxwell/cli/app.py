@@ -338,7 +338,7 @@ def run_command_line(arguments: Sequence[str], *, is_program: bool = False) -> i
             raise
         drop_output()
         return EXIT_PIPE
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         return EXIT_INTERRUPTED
     except click.exceptions.Exit as stop:
         return stop.exit_code

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import click
 import msgspec
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from maxwell.client.sync import SyncNode, SyncProcess
     from maxwell.records.api.models import Process
 
-_Command = TypeVar("_Command", bound="Callable[..., object]")
 
 node_option = click.option(
     "--node",
@@ -36,7 +35,7 @@ node_option = click.option(
 """Option that selects the node to connect to."""
 
 
-def single_run_option(text: str) -> Callable[[_Command], _Command]:
+def single_run_option[Command: Callable[..., object]](text: str) -> Callable[[Command], Command]:
     """Returns a `--run` with this help, for a command that takes one run."""
     return click.option(
         "--run",

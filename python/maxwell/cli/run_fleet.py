@@ -222,7 +222,7 @@ def _show_findings(report: Report) -> None:
 
     try:
         history = report.history
-    except (OSError, ConfigError):
+    except OSError, ConfigError:
         history = History()  # Saving the report has warned about the event log.
     for heading, *sentences in findings(report.record.processes, history):
         print_data("")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from functools import wraps
-from typing import TYPE_CHECKING, Final, ParamSpec, cast
+from typing import TYPE_CHECKING, Final, cast
 
 import click
 from click.core import ParameterSource
@@ -17,11 +17,10 @@ from maxwell.cli.ui.console import print_warning
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-P = ParamSpec("P")
 _FLAGS_KEY: Final = "maxwell.service"
 
 
-def service_options(command: Callable[P, int]) -> Callable[P, int]:
+def service_options[**P](command: Callable[P, int]) -> Callable[P, int]:
     """Adds `--print-unit`, `--system` and `--print-dashboard` to `maxwell up`."""
 
     @wraps(command)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import warnings
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from maxwell.client import requests
 from maxwell.client.handle import START_POLL_S, Handle, always_warn, ignore_warning, published_ports
@@ -68,8 +68,6 @@ if TYPE_CHECKING:
     from maxwell.records.task_results import Command, Task
     from maxwell.records.threshold import Threshold
     from maxwell.records.transcript import Exchange
-
-T = TypeVar("T")
 
 
 class AsyncNode:
@@ -252,7 +250,7 @@ class AsyncNode:
             while line := await self._transport.read_line(response):
                 yield requests.decode_event(line)
 
-    async def ask(self, call: requests.ApiRequest[T]) -> T:
+    async def ask[T](self, call: requests.ApiRequest[T]) -> T:
         """Sends an API request. If the connection breaks, an idempotent request is retried once."""
         try:
             reply = await self._transport.exchange(call)

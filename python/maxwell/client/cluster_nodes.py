@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 from urllib.parse import quote
 
 import msgspec
@@ -11,7 +11,7 @@ from maxwell.client.requests import ApiRequest
 from maxwell.records.api.models import API
 
 NODES: Final = f"{API}/nodes"
-Outage: TypeAlias = Literal["disconnected", "no_lease", "refused"]
+type Outage = Literal["disconnected", "no_lease", "refused"]
 
 
 class ClusterNode(msgspec.Struct, kw_only=True, frozen=True):

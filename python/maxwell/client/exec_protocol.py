@@ -147,7 +147,7 @@ class ExecState:
         try:
             event = requests.decoder_of(ExecEvent).decode(line)
             data = a2b_base64(event.stdout or event.stderr)
-        except (msgspec.DecodeError, ValueError):
+        except msgspec.DecodeError, ValueError:
             detail = "the command's exit status did not arrive"
             raise requests.connection_error(self._address, detail) from None
         if event.error is not None:

@@ -6,7 +6,7 @@ import errno
 import tarfile
 from contextlib import aclosing, closing, contextmanager, suppress
 from tempfile import TemporaryFile
-from typing import IO, TYPE_CHECKING, Final, Generic, TypeVar
+from typing import IO, TYPE_CHECKING, Final
 
 from maxwell.client.handle import always_warn
 from maxwell.errors import MaxwellError, ModuleError, NodeError, error_of
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from maxwell.client.aio import AsyncNode
     from maxwell.client.sync import SyncNode
 
-T = TypeVar("T")
 _BLOCK_BYTES: Final = 256 << 10
 _TRANSFER_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
 
@@ -87,7 +86,7 @@ class Upload:
         _warn(node, self._warnings())
 
 
-class Download(Generic[T]):
+class Download[T]:
     """Receives a whole archive before using it, so that a broken transfer changes nothing.
 
     Args:

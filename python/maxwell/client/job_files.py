@@ -7,7 +7,7 @@ import os
 import stat
 import tarfile
 import time
-from typing import IO, TYPE_CHECKING, Final, TypeAlias
+from typing import IO, TYPE_CHECKING, Final
 from urllib.parse import quote
 
 from maxwell.client.file_transfer import Download, Upload, local_errors, missing_files
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from maxwell.util.file_trees.archive.directory_walk import TreeEntry
 
-AnyPath: TypeAlias = str | os.PathLike[str]
+type AnyPath = str | os.PathLike[str]
 READ_BYTES_MAX: Final = 1 << 30
 """The default limit of `read_file`, since the job decides how large a file is."""
 _OVERHEAD_BYTES: Final = 8 * tarfile.BLOCKSIZE

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from threading import Lock
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 from urllib.parse import quote, urlencode
 
 import msgspec
@@ -45,7 +45,6 @@ if TYPE_CHECKING:
     from maxwell.records.comparison import Comparison
     from maxwell.records.threshold import Threshold
 
-T = TypeVar("T")
 ERROR_STATUS_MIN: Final = 400
 """The lowest HTTP error status."""
 _NOT_FOUND: Final = 404
@@ -54,7 +53,7 @@ _VERSION_MISMATCH_CODES: Final = ("MX1001", "MX1004")
 """Error codes that a version mismatch can cause."""
 
 
-class ApiRequest(NamedTuple, Generic[T]):
+class ApiRequest[T](NamedTuple):
     """An API request and its response type."""
 
     method: str
@@ -106,7 +105,7 @@ def _current_umask() -> int:
     try:
         with open("/proc/self/status", "rb") as status:
             return int(status.read().partition(b"\nUmask:")[2].split()[0], 8)
-    except (OSError, IndexError):
+    except OSError, IndexError:
         umask = os.umask(0o077)
         os.umask(umask)
         return umask
@@ -306,7 +305,7 @@ _decoders: dict[object, Any] = {}
 _lock: Final = Lock()
 
 
-def decoder_of(kind: type[T]) -> msgspec.json.Decoder[T]:
+def decoder_of[T](kind: type[T]) -> msgspec.json.Decoder[T]:
     """Returns a cached JSON decoder for a response type. Thread-safe.
 
     msgspec inspects a struct's fields on first use, and crashes if two threads do so concurrently.
@@ -317,7 +316,7 @@ def decoder_of(kind: type[T]) -> msgspec.json.Decoder[T]:
         return _decoders[kind]
 
 
-def decode_response(call: ApiRequest[T], address: Address, reply: RawResponse) -> T:
+def decode_response[T](call: ApiRequest[T], address: Address, reply: RawResponse) -> T:
     """Decodes a response, or raises the `MaxwellError` that it contains."""
     if reply.status >= ERROR_STATUS_MIN:
         raise decode_error(address, reply)

@@ -6,7 +6,7 @@ from __future__ import annotations
 import warnings
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from maxwell.client import requests
 from maxwell.client.handle import START_POLL_S, Handle, always_warn, ignore_warning, published_ports
@@ -64,8 +64,6 @@ if TYPE_CHECKING:
     from maxwell.records.task_results import Command, Task
     from maxwell.records.threshold import Threshold
     from maxwell.records.transcript import Exchange
-
-T = TypeVar("T")
 
 
 class SyncNode:
@@ -242,7 +240,7 @@ class SyncNode:
             while line := self._transport.read_line(response):
                 yield requests.decode_event(line)
 
-    def ask(self, call: requests.ApiRequest[T]) -> T:
+    def ask[T](self, call: requests.ApiRequest[T]) -> T:
         """Sends an API request. If the connection breaks, an idempotent request is retried once."""
         try:
             reply = self._transport.exchange(call)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from contextlib import asynccontextmanager, contextmanager, suppress
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 from weakref import WeakSet
 
 import aiohttp
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
 
     from aiohttp.connector import Connection
 
-T = TypeVar("T")
 ANSWER: Final = aiohttp.ClientTimeout(total=30, sock_connect=10)
 """Timeout for requests that the daemon should answer immediately."""
 STREAM_TIMEOUT: Final = aiohttp.ClientTimeout(sock_connect=10)
@@ -121,7 +120,7 @@ class AsyncTransport:
         with _translate_errors(self._address):
             return await response.content.readany()
 
-    async def exchange(self, call: requests.ApiRequest[T]) -> requests.RawResponse:
+    async def exchange[T](self, call: requests.ApiRequest[T]) -> requests.RawResponse:
         """Sends a request once and reads the whole response."""
         timeout = STREAM_TIMEOUT if call.is_long_poll else ANSWER
         headers = {"Content-Type": "application/json"} if call.body else None

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from http.client import HTTPConnection, HTTPException, HTTPResponse
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from maxwell.client import requests
 from maxwell.client.keepalive import keep_alive
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable
     from ssl import SSLContext
 
-T = TypeVar("T")
 RESPONSE_TIMEOUT_S: Final = 30.0
 """Timeout for requests that the daemon should answer immediately."""
 CONNECT_S: Final = 10.0
@@ -88,7 +87,7 @@ class SyncTransport:
         with _translate_errors(self._address):
             return response.read1(_READ_BYTES)
 
-    def exchange(self, call: requests.ApiRequest[T]) -> requests.RawResponse:
+    def exchange[T](self, call: requests.ApiRequest[T]) -> requests.RawResponse:
         """Sends a request once and reads the whole response."""
         connection = self._idle.pop() if self._idle else self._connect(RESPONSE_TIMEOUT_S)
         if connection.sock is None or _was_closed(connection.sock):

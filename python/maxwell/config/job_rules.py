@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Literal, NamedTuple, SupportsFloat, TypeAlias, cast
+from typing import TYPE_CHECKING, Literal, NamedTuple, SupportsFloat, cast
 
 from maxwell.config.job_options import FLAG_NAMES, JOB_OPTIONS, OPTIONS_BY_KEY, PROCESS_KEYS
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
     from maxwell.config.job_options import JobOption
 
-Syntax: TypeAlias = Literal["file", "flag", "python"]
+type Syntax = Literal["file", "flag", "python"]
 """How a message spells a setting: `vm = true`, `--vm` or `vm=True`."""
 
 

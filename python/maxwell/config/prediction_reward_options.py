@@ -5,7 +5,7 @@ Options are validated with the fleet file. A stream's text is loaded when the ru
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -49,7 +49,7 @@ class PredicateOptions(msgspec.Struct, frozen=True, kw_only=True):
     deadline_ns: int | None = None
 
 
-QuestionOptions: TypeAlias = StreamOptions | PredicateOptions
+type QuestionOptions = StreamOptions | PredicateOptions
 
 
 def is_question(resolver: str) -> bool:

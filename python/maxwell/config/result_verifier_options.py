@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from decimal import Decimal, InvalidOperation
 from fractions import Fraction
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from maxwell.config.prediction_reward_options import QUESTION_RESOLVERS
 from maxwell.config.proof_reward_options import PROOF_RESOLVER
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     import regex
 
 
-Stream: TypeAlias = Literal["report", "stdout", "stderr"]
+type Stream = Literal["report", "stdout", "stderr"]
 """The source of a line: a `maxwell.report` call or one of the guest's output streams."""
 
 RESOLVERS: Final = ("prime", "regex", "python:module:function", *QUESTION_RESOLVERS, PROOF_RESOLVER)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.config.batches import COUNT_MAX
 from maxwell.config.table_reader import Source, Table
@@ -18,8 +18,6 @@ PROCESSES_MAX: Final = 4_096
 TABLES_MAX: Final = 4_096
 """Limit on each of accounts, sponsors, rewards, requests and models."""
 TABLE_ARRAYS: Final = ("account", "sponsor", "reward", "request", "model", "process")
-
-Record = TypeVar("Record")
 
 
 class Tables:
@@ -85,7 +83,7 @@ class Tables:
         self.by_name[key, ""] = table
         return table
 
-    def read(
+    def read[Record](
         self,
         key: str,
         known: Sequence[str],

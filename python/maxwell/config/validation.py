@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal
 
 from maxwell.config.error_collector import ErrorCollector
 from maxwell.config.node import CELLS_MAX
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 BID_CAP_FACTOR: Final = 256
 """Maximum bid, as a multiple of the auction's reserve (minimum) price."""
 INCOME_SHARES_PPM_MAX: Final = 1_000_000
-FleetUse: TypeAlias = Literal["run", "node", "submission"]
+type FleetUse = Literal["run", "node", "submission"]
 """How a fleet is used: as a standalone run, as a daemon's configuration (no processes), or as a
 submission to a daemon, which validates references to its own resources.
 """

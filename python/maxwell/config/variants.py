@@ -12,12 +12,12 @@ import os
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import cycle, product
-from typing import Final, TypeAlias
+from typing import Final
 
 from maxwell.config.escalation import ATTEMPT
 from maxwell.errors import ConfigError
 
-Vary: TypeAlias = Mapping[str, Sequence[str]]
+type Vary = Mapping[str, Sequence[str]]
 """The values of each varied name, in the given order and with any repeats."""
 REPETITION: Final = "repetition"
 """The column that numbers a task's rows with the same values, starting at 1."""

@@ -164,5 +164,5 @@ def _read_integers(*paths: Path) -> list[int]:
     """Returns the integers in the files, or [] if any is unreadable or contains `max`."""
     try:
         return [int(word) for path in paths for word in path.read_text(encoding="ascii").split()]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []

@@ -19,7 +19,7 @@ def read_attribute(path: Path) -> str:
     """Returns the value in a sysfs or procfs file, or an empty string if it is unreadable."""
     try:
         return path.read_text(encoding="ascii").strip()
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return ""
 
 
@@ -63,7 +63,7 @@ class HostPaths(msgspec.Struct, frozen=True, kw_only=True):
         """
         try:
             line = (self.procfs / "stat").read_text(encoding="ascii").partition("\n")[0]
-        except (OSError, UnicodeDecodeError):
+        except OSError, UnicodeDecodeError:
             return None
         name, *fields = line.split()
         if name != "cpu" or len(fields) < 8 or not all(field.isdigit() for field in fields):

@@ -7,7 +7,7 @@ simulations pay for loading it.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 if TYPE_CHECKING:
     import numpy as np
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 Number = TypeVar("Number", float, "NDArray[np.float64]")
 """A scalar for one node, or an array with one element per node."""
-BoolLike: TypeAlias = "bool | NDArray[np.bool_]"
+type BoolLike = bool | NDArray[np.bool_]
 """The result of comparing `Number` values."""
 
 

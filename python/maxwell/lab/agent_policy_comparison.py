@@ -16,7 +16,7 @@ import tomllib
 from importlib.resources import files
 from pathlib import Path
 from statistics import fmean
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
 
@@ -25,7 +25,7 @@ from maxwell.lab.market_experiment_report import Column, Finding, Row
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-FundingSource: TypeAlias = Literal["results", "elsewhere"]
+type FundingSource = Literal["results", "elsewhere"]
 SIDES: Final = ("equal shares", "lottery", "market", "market, weighed")
 PAYS: Final = {"results": "40 mJ", "elsewhere": "1 uJ"}
 BITS_PER_JOULE: Final = 100

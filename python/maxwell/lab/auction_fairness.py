@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from random import Random
 from statistics import fmean
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -43,7 +43,7 @@ WEIGHT_MIN: Final = 1 / 8
 """Minimum quality weight of a bid."""
 
 SILENT: Final = "urgent or silent"
-Strategy: TypeAlias = tuple[float, float]
+type Strategy = tuple[float, float]
 """The urgencies that an account declares when it is urgent and when it is calm."""
 HONEST: Final[Strategy] = (1.0, CALM)
 STRATEGIES: Final[dict[str, Strategy]] = {

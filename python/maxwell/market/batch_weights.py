@@ -17,7 +17,7 @@ no input, so slow tasks are at no disadvantage.
 from __future__ import annotations
 
 from math import isqrt
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.units import PPM
 
@@ -36,8 +36,6 @@ _DOUBTFUL_WEIGHT_PPM: Final = 600_000
 """It leaves one of two batches three eighths, so that luck seldom costs it much."""
 _COST_VARIANCE_PPM_MIN: Final = PPM // 2
 """It is typical of recorded agents. A batch's first tasks often understate its own."""
-
-K = TypeVar("K")
 
 
 class Evidence(NamedTuple):
@@ -78,7 +76,7 @@ class _Rate(NamedTuple):
         return own > other.solved_ppm * self.cost * _margin_ppm(self.variance_ppm)
 
 
-def weigh(rivals: Mapping[K, Evidence]) -> dict[K, int]:
+def weigh[K](rivals: Mapping[K, Evidence]) -> dict[K, int]:
     """Returns the weight of each batch, in ppm. At least one has the full weight.
 
     >>> weigh({"good": Evidence(90, 100, 500), "poor": Evidence(9, 100, 500), "new": Evidence()})
@@ -95,7 +93,7 @@ def weigh(rivals: Mapping[K, Evidence]) -> dict[K, int]:
     }
 
 
-def shares_ppm(weights_ppm: Mapping[K, int]) -> dict[K, int]:
+def shares_ppm[K](weights_ppm: Mapping[K, int]) -> dict[K, int]:
     """Returns each batch's part of what the rivals get together, rounded down."""
     total_ppm = sum(weights_ppm.values())
     return {key: weight_ppm * PPM // total_ppm for key, weight_ppm in weights_ppm.items()}

@@ -6,7 +6,7 @@ entry; `check` does a full recount.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
 
@@ -15,10 +15,10 @@ from maxwell.errors import InsufficientEnergy, InternalError, LedgerError
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-BalanceClass: TypeAlias = Literal[
+type BalanceClass = Literal[
     "treasury", "account", "lease", "sponsor", "request", "fire", "commons", "expired"
 ]
-Key: TypeAlias = tuple[BalanceClass, int | str]
+type Key = tuple[BalanceClass, int | str]
 """Class and name of a balance."""
 
 TREASURY: Final[Key] = ("treasury", "")

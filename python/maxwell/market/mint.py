@@ -6,7 +6,7 @@ therefore do not accumulate, and the next epoch makes up for a missed one.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from maxwell.energy.model import IDLE_POWER_PER_CELL_MW_DEFAULT
 from maxwell.errors import ConfigError, InternalError
@@ -170,7 +170,7 @@ class BudgetMint:
         del idle_power_mw
 
 
-Mint: TypeAlias = PowerMint | BudgetMint
+type Mint = PowerMint | BudgetMint
 """A source of new credits, called once per epoch."""
 
 

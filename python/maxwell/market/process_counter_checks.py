@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, TypeAlias, cast
+from typing import TYPE_CHECKING, cast
 
 from maxwell.errors import InternalError
 
@@ -13,10 +13,10 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.records.ledger_types import Lease
 
-ProcessId: TypeAlias = int | str
+type ProcessId = int | str
 """A process identifier: `Slot.pid`, or a string in tools that have no slots."""
 
-Slots: TypeAlias = "Mapping[int, Slot] | Mapping[str, Slot] | Iterable[Slot]"
+type Slots = Mapping[int, Slot] | Mapping[str, Slot] | Iterable[Slot]
 """Per-process counters, as a mapping by process ID or as an iterable of objects with a `pid`."""
 
 

@@ -144,7 +144,7 @@ def _result_bits(event: Event) -> int:
     """Recomputes a result's score in 2^-32 bit. Scores from a sponsor's function are trusted."""
     own, public = _probabilities(event)
     logged_bits = event.integer("bits_q32")
-    bits = sum(map(bits_q32, own, public)) if own else logged_bits
+    bits = sum(map(bits_q32, own, public, strict=True)) if own else logged_bits
     if bits != logged_bits:
         raise _corrupt_event_error(
             event, f"bits_q32 is {logged_bits}, but the probabilities give {bits}"

@@ -105,7 +105,9 @@ class SuccessRates:
         baseline = (*record.public, clip(public))
         record.own, record.public = [], []
         record.count(passed=True)
-        return ResultScore(bits_q32=sum(map(bits_q32, own, baseline)), own=own, public=baseline)
+        return ResultScore(
+            bits_q32=sum(map(bits_q32, own, baseline, strict=True)), own=own, public=baseline
+        )
 
     def transfer(self, process: ProcessId, successor: ProcessId) -> None:
         """Transfers a process's history to its restarted successor."""
@@ -131,6 +133,6 @@ def reported_bits_q32(value: object) -> int | None:
         return None
     try:
         bits = Fraction(value)
-    except (ValueError, OverflowError):  # NaN or infinity
+    except ValueError, OverflowError:  # NaN or infinity
         return None
     return int(bits * ONE) if 0 <= bits <= REPORTED_BITS_MAX else None

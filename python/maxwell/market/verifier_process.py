@@ -90,7 +90,7 @@ class VerifierProcess:
             )
         try:
             reply = self._receive(IMPORT_TIMEOUT_S)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             reply = _Reply(
                 error=f"{what}: failed to import {reference!r}: the verifier exited or timed out",
                 hint=f"make sure that the module imports within {IMPORT_TIMEOUT_S:.0f} s",
@@ -109,10 +109,10 @@ class VerifierProcess:
             self._socket.send(b">" + line.encode(errors="replace"))  # An empty message means EOF.
             reply = self._receive(CALL_TIMEOUT_S)
             self._is_overdue = False
-        except (TimeoutError, BlockingIOError):
+        except TimeoutError, BlockingIOError:
             why = f"the function took longer than {CALL_TIMEOUT_S:g} s on this or an earlier line"
             raise FunctionFailed(why, unjudged=True) from None
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             raise FunctionFailed("the verifier process has exited", unjudged=True) from None
         finally:
             self._on_wait(time.monotonic_ns() - start_ns)

@@ -18,10 +18,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
 
-    from maxwell.proofs.native_backend import ProverT
+    from maxwell.proofs.native_backend import Prover
 
 
-def refresh_commitment(
+def refresh_commitment[ProverT: Prover](
     old: HidingCommitment | None,
     prover: ProverT,
     *,

@@ -9,7 +9,7 @@ linear operation followed by elementwise functions. `onnx_operators` converts no
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -90,7 +90,7 @@ class IdentityPart:
     """The identity, for steps that only apply elementwise functions."""
 
 
-Part: TypeAlias = DensePart | ConvPart | PoolPart | AddPart | IdentityPart
+type Part = DensePart | ConvPart | PoolPart | AddPart | IdentityPart
 
 
 @dataclass(slots=True)

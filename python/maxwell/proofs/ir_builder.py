@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from math import isnan, prod
-from typing import TYPE_CHECKING, Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Final, cast
 
 import numpy as np
 
@@ -146,7 +146,7 @@ class Builder:
     def constant(self, node: Node, index: int) -> Weights | None:
         """Returns a node's input, which must be a finite constant, or None if it is omitted."""
         found = self._constant(node, index)
-        if found is not None and not bool(np.isfinite(found.values).all()):
+        if found is not None and not bool(np.isfinite(found.values.astype(np.float64)).all()):
             raise node_error(
                 node.label, f"input {index} contains a NaN or an infinity", code="MX1703"
             )
@@ -304,7 +304,7 @@ class Builder:
         )
 
 
-Handler: TypeAlias = Callable[[Builder, "Node"], None]
+type Handler = Callable[[Builder, "Node"], None]
 """A function that converts ONNX nodes of one operator type."""
 
 

@@ -371,8 +371,8 @@ def _weights(
     top = 2 ** (options.weight_bits - 1) - 1
     others = tuple(index for index in range(weights.values.ndim) if index != axis)
     real = weights.values.astype(np.float64)
-    peaks: NDArray[np.float64] = np.abs(real).max(axis=others if options.per_channel else None)
-    peaks = np.where(peaks > 0, peaks, np.float64(top)).reshape(-1)
+    largest = np.abs(real).max(axis=others if options.per_channel else None)
+    peaks = np.where(largest > 0, largest, np.float64(top)).reshape(-1)
     if float(peaks.max()) / top > GRID_MAX:
         raise node_error(
             where,

@@ -10,7 +10,7 @@ import json
 import struct
 from dataclasses import dataclass
 from math import prod
-from typing import TYPE_CHECKING, Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Final, cast
 
 import numpy as np
 
@@ -40,9 +40,9 @@ BATCH_MAX: Final = 4_096
 KERNEL_MAX: Final = 64
 STRIDE_MAX: Final = 64
 
-Shape: TypeAlias = tuple[int, ...]
-Pair: TypeAlias = tuple[int, int]
-Quad: TypeAlias = tuple[int, int, int, int]
+type Shape = tuple[int, ...]
+type Pair = tuple[int, int]
+type Quad = tuple[int, int, int, int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +134,7 @@ class Lookup:
     requant: Requant
 
 
-Op: TypeAlias = Dense | Conv2d | Add | AvgPool | Lookup
+type Op = Dense | Conv2d | Add | AvgPool | Lookup
 
 NAMES: Final[Mapping[type[Op], str]] = {
     Dense: "dense",

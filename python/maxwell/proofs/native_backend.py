@@ -7,7 +7,7 @@ message, are translated into Maxwell error codes.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn, Protocol, Self
 
 import maxwell._native as native
 from maxwell.errors import InternalError, ProofError
@@ -49,9 +49,6 @@ class Prover(Protocol):
     def link(self, newer: Self) -> bytes:
         """Proves that `newer` commits to the same weights."""
         ...
-
-
-ProverT = TypeVar("ProverT", bound=Prover)
 
 
 class HiddenProof(NamedTuple):
@@ -122,7 +119,7 @@ def run(
     return _from_bytes(y).reshape(len(x), *output_shape)
 
 
-def link(old: ProverT, new: ProverT) -> bytes:
+def link[ProverT: Prover](old: ProverT, new: ProverT) -> bytes:
     """Proves that two commitments hold the same weights, spending one allowed use of each.
 
     Raises:

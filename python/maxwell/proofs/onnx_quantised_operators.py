@@ -86,7 +86,8 @@ def _quantise_constant(b: Builder, node: Node) -> NDArray[np.generic]:
 
 
 def _positive(scale: NDArray[np.generic]) -> bool:
-    return bool(np.isfinite(scale).all()) and bool((scale.astype(np.float64) > 0).all())
+    real = scale.astype(np.float64)
+    return bool(np.isfinite(real).all()) and bool((real > 0).all())
 
 
 def _broadcast_along(

@@ -185,7 +185,8 @@ class Proof:
         if self.network is not None:
             return self.network.to_ints(x)
         fits = x.dtype.kind in "iu" and x.size > 0 and x.size % self.batch == 0
-        if not fits or int(x.min()) < VALUE_MIN or int(x.max()) > VALUE_MAX:
+        ints = cast("NDArray[np.integer]", x)
+        if not fits or int(ints.min()) < VALUE_MIN or int(ints.max()) > VALUE_MAX:
             raise ProofError(
                 f"invalid input of type {x.dtype} and shape {x.shape}: expected quantised "
                 "integers, because the proof's model is not in the local store",

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from numpy.typing import NDArray
 
-Floats: TypeAlias = "NDArray[np.float64]"
+type Floats = NDArray[np.float64]
 
 MULTIPLIER_BITS: Final = 13
 """Default multiplier precision. The relative error is at most 2^-14: 0.008 on an output of 127."""
@@ -148,7 +148,7 @@ class SmoothActivation:
     name: str
 
 
-ElementwiseFn: TypeAlias = FakeQuantise | Clamp | SmoothActivation
+type ElementwiseFn = FakeQuantise | Clamp | SmoothActivation
 
 _erf = np.frompyfunc(math.erf, 1, 1)
 

@@ -8,7 +8,7 @@ overflows.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from maxwell.proofs.model import Op, ProofModel, Requant, Table
 
 EXACT_DOUBLE: Final = 1 << 53
-
-Element = TypeVar("Element", bound=np.integer)
 
 
 def run(model: ProofModel, x: NDArray[np.integer]) -> NDArray[np.int16]:
@@ -154,7 +152,7 @@ def _bias(bias: tuple[int, ...], after: tuple[int, ...]) -> NDArray[np.int64]:
     return np.asarray(bias, np.int64).reshape(-1, *after)
 
 
-def _strided(x: NDArray[Element], op: Conv2d | AvgPool) -> NDArray[Element]:
+def _strided[Element: np.integer](x: NDArray[Element], op: Conv2d | AvgPool) -> NDArray[Element]:
     """Returns all sliding windows of the zero-padded input.
 
     The shape is `(batch, channels, out_height, out_width, kernel_height, kernel_width)`.

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass, fields
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.errors import ProofError
 from maxwell.proofs.model import BATCH_MAX
@@ -47,8 +47,6 @@ _PROCESS_DOMAIN: Final = b"maxwell process id v1\0"
 _TENSOR_DOMAIN: Final = b"maxwell claim tensor v1\0"
 _TOKENS_DOMAIN: Final = b"maxwell claim tokens v1\0"
 _NULLIFIER_DOMAIN: Final = b"maxwell nullifier v1\0"
-
-Record = TypeVar("Record")
 
 
 def _hash(domain: bytes, *parts: bytes) -> bytes:
@@ -380,7 +378,7 @@ def encode(record: MeterStatement | Claim | SignedClaim) -> bytes:
     return data
 
 
-def _decode(kind: type[Record], data: bytes) -> Record:
+def _decode[Record](kind: type[Record], data: bytes) -> Record:
     """Parses a CBOR record, rejecting non-canonical encodings."""
     cbor2 = import_optional("cbor2")
     if len(data) > CLAIM_BYTES_MAX:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import os
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -46,7 +46,7 @@ class Ended(msgspec.Struct, tag="ended"):
     """Whether the trial ran after its judge last did."""
 
 
-Entry: TypeAlias = Started | Reported | Ended
+type Entry = Started | Reported | Ended
 _DECODER: Final = msgspec.json.Decoder(Entry)
 
 

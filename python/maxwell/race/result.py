@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
 
@@ -13,11 +13,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 SCHEMA: Final = "maxwell.race/1"
-TrialState: TypeAlias = Literal[
-    "queued", "running", "judging", "paused", "finished", "failed", "stopped"
-]
-Ending: TypeAlias = Literal["finished", "target", "budget", "duration", "no_values", "interrupted"]
-RankBy: TypeAlias = Literal["best", "last", "median"]
+type TrialState = Literal["queued", "running", "judging", "paused", "finished", "failed", "stopped"]
+type Ending = Literal["finished", "target", "budget", "duration", "no_values", "interrupted"]
+RankBy = Literal["best", "last", "median"]
 
 
 class Pause(msgspec.Struct, frozen=True):

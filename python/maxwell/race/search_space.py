@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
 
@@ -52,7 +52,7 @@ class Range:
         return min(max(value, self.low), self.high)
 
 
-Axis: TypeAlias = Range | list[str]
+type Axis = Range | list[str]
 
 
 def parse_range(name: str, text: str) -> Range:

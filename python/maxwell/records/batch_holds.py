@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
-Hold: TypeAlias = Literal["provider", "memory", "cores", "weight"]
+type Hold = Literal["provider", "memory", "cores", "weight"]
 
 HOLD_REASONS: Final[dict[Hold, str]] = {
     "provider": "starting further jobs as the provider has room; --parallel sets a fixed number",

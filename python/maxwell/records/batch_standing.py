@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import msgspec
 
-Resource: TypeAlias = Literal["rate_limit", "model_power", "cpu", "dollars"]
+type Resource = Literal["rate_limit", "model_power", "cpu", "dollars"]
 
 STANDING_S: Final = 5
 """How long a batch's status shows the result of its latest weighing."""

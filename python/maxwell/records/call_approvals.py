@@ -7,7 +7,7 @@ cluster has stored it.
 from __future__ import annotations
 
 from operator import add
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
@@ -59,7 +59,7 @@ def call_usage(bill: ModelBill, credits: int = 0) -> CallUsage:
 def corrected_usage(used: CallUsage, difference: ModelBill) -> CallUsage:
     """Returns totals with a change of their bill added."""
     astuple = msgspec.structs.astuple
-    return CallUsage(*map(add, astuple(used), astuple(call_usage(difference))))
+    return CallUsage(*map(add, astuple(used), astuple(call_usage(difference)), strict=True))
 
 
 class CallAsk(msgspec.Struct, frozen=True, array_like=True):
@@ -140,6 +140,6 @@ class CallAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
     """The calls that wait because their task is a runaway."""
 
 
-Report: TypeAlias = CallReport | Renewal
-Answer: TypeAlias = CallAnswer | bool
+type Report = CallReport | Renewal
+type Answer = CallAnswer | bool
 """A `Renewal` is answered with whether it is granted. If not, a full report follows."""

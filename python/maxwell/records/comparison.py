@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Literal, TypeAlias
+from typing import Literal
 
 import msgspec
 
-PickState: TypeAlias = Literal["pick", "open", "closed", "unscored"]
+type PickState = Literal["pick", "open", "closed", "unscored"]
 """A variant is the pick, a rival that could still overturn it or not, or has too few scores."""
 
 

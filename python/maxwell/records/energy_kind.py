@@ -6,14 +6,14 @@ quote the user's tariff file.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from maxwell.records.model_bill import ModelBill
 
-EnergyKind: TypeAlias = Literal[
+type EnergyKind = Literal[
     "",  # The energy is unknown.
     "tariff",  # Stated rates: the tariff file's, or the upper bound for a probe.
     "published_estimate",  # EcoLogits' figures for the model, plus its input.

@@ -6,7 +6,7 @@ docs/reference/jobs.md has the same rules as a table.
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import msgspec
 
@@ -15,7 +15,7 @@ from maxwell.records.exit_causes import Cause
 from maxwell.records.judging import NOT_SCORED
 from maxwell.records.states import Outcome
 
-Decision: TypeAlias = Literal["end", "judge", "restart", "batch"]
+type Decision = Literal["end", "judge", "restart", "batch"]
 """With `batch`, the job ends too, and its batch may repeat the command or the judge."""
 
 FULL_DISKS_MAX: Final = 2

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import msgspec
 
 from maxwell.records.exit_causes import Cause
 from maxwell.records.states import Outcome
 
-Setback: TypeAlias = Literal["paused", "crowded"]
+type Setback = Literal["paused", "crowded"]
 """An outside cause that may explain the failure of a batch's process.
 
 `crowded` means that it timed out after longer waits for a core than its clock leaves out.
 """
-ErrorKind: TypeAlias = Literal[
+type ErrorKind = Literal[
     "", "variable", "file", "hidden", "work", "setup", "outage", "answer", "crash"
 ]
 """The kind of cause that an error message names.

@@ -277,7 +277,7 @@ def _check_events(path: Path) -> set[str] | None:
 def _check_report(path: Path) -> set[str] | None:
     try:
         report = msgspec.json.decode(_head(path, REPORT_BYTES_MAX), type=_Report)
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         raise _UnrecognizedFile("not a Maxwell report") from None
     if not report.schema.startswith("maxwell.report/"):
         raise _UnrecognizedFile(f"unknown report schema {report.schema!r}")
@@ -287,7 +287,7 @@ def _check_report(path: Path) -> set[str] | None:
 def _check_race(path: Path) -> set[str] | None:
     try:
         race = msgspec.json.decode(_head(path, REPORT_BYTES_MAX), type=_Race)
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         raise _UnrecognizedFile("not the result of a race") from None
     if not race.schema.startswith("maxwell.race/"):
         raise _UnrecognizedFile(f"unknown race schema {race.schema!r}")
@@ -297,7 +297,7 @@ def _check_race(path: Path) -> set[str] | None:
 def _check_lab_results(path: Path) -> None:
     try:
         results = msgspec.json.decode(_head(path, REPORT_BYTES_MAX), type=_LabResults)
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         raise _UnrecognizedFile("not experiment results") from None
     if not results.schema.startswith("maxwell.lab."):
         raise _UnrecognizedFile(f"unknown results schema {results.schema!r}")

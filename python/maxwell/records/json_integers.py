@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
-from typing import Final, TypeAlias, cast
+from typing import Final, cast
 
 UNIT_WORDS: Final = frozenset(
     {
@@ -31,7 +31,7 @@ UNIT_WORDS: Final = frozenset(
 )
 """Integers are encoded as decimal strings if their key contains one of these words."""
 
-JsonValue: TypeAlias = "bool | int | float | str | list[JsonValue] | dict[str, JsonValue] | None"
+type JsonValue = bool | int | float | str | list[JsonValue] | dict[str, JsonValue] | None
 
 _UNCHANGED: Final = (str, bool, float)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import msgspec
 from msgspec.structs import replace
@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.model_bill import ModelBill
 
-Verdict: TypeAlias = Literal["solved", "unsolved", "interrupted"]
-Obstacle: TypeAlias = Literal[
+type Verdict = Literal["solved", "unsolved", "interrupted"]
+type Obstacle = Literal[
     "", "total", "daily", "grant", "credit", "key", "spend_max", "conversation", "other_limit",
     "conflict", "judge_declined", "judge_limit", "no_grade", "crash", "unrecorded",
 ]  # fmt: skip

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import lru_cache, reduce
 from itertools import compress
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
 from msgspec.structs import force_setattr
@@ -82,7 +82,7 @@ class Loop(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the loop spends fast enough to be paused or stopped. Slow polling does not."""
 
 
-ChangeKind: TypeAlias = Literal[
+type ChangeKind = Literal[
     "usage",
     "output_max",
     "lowered_max",
@@ -224,11 +224,11 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             force_setattr(self, "energy_kind", kind_of_old_record(self.energy_source))
 
 
-Blocker: TypeAlias = Literal["total", "daily", "grant", "credit", "key"]
+type Blocker = Literal["total", "daily", "grant", "credit", "key"]
 """What stops the calls of other jobs too: a batch's, an account's or a grant's dollar limit, the
 provider's credit, or its rejection of the key.
 """
-Step: TypeAlias = Literal["reserved", "settled", "refused"]
+type Step = Literal["reserved", "settled", "refused"]
 
 
 class CallStep(msgspec.Struct, frozen=True, array_like=True):

@@ -5,11 +5,11 @@ Variants are numbered from 0, in the order of `config.variants.variants`.
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import msgspec
 
-Goal: TypeAlias = Literal["best", "cheapest"]
+type Goal = Literal["best", "cheapest"]
 VARIANTS_MAX: Final = 1_000
 """Every result leads to a comparison of all variants."""
 MARGIN_POINTS: Final = 5.0

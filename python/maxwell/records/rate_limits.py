@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import msgspec
 
 from maxwell.records.batch_standing import Standing
 
-LimitKind: TypeAlias = Literal[
+type LimitKind = Literal[
     "requests", "tokens", "input_tokens", "output_tokens", "slots", "overload", "power"
 ]
 """What a call can wait for. `overload` is a provider that is overloaded or down."""

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import msgspec
 
 from maxwell.records.judging import NO_JUDGE_COST, AttemptWork, JudgeCost, Verdict
 from maxwell.records.old_exits import is_old_wrong_answer
 
-Command: TypeAlias = Literal["resume", "retry"]
+type Command = Literal["resume", "retry"]
 
-TaskState: TypeAlias = Literal["queued", "active", "succeeded", "failed", "cancelled"]
-Score: TypeAlias = Literal["solved", "unsolved", "unscored"]
+type TaskState = Literal["queued", "active", "succeeded", "failed", "cancelled"]
+type Score = Literal["solved", "unsolved", "unscored"]
 PIDS_MAX: Final = 64
 RESULT_DAYS: Final = 7
 """How long a cluster keeps the files and logs of an attempt."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal
 
 import msgspec
 
@@ -11,7 +11,7 @@ from maxwell.records.model_bill import RequestChange
 INCOMPLETE: Final = "the transcript is incomplete"
 """Begins the note in a transcript, and the job's warning, about calls that were not recorded."""
 
-Role: TypeAlias = Literal["system", "user", "assistant", "tool", "note"]
+type Role = Literal["system", "user", "assistant", "tool", "note"]
 """A `note` is Maxwell's own text about an error or a gap."""
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from compression import zstd
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -17,7 +18,6 @@ from maxwell.records.transcript_format import (
     Copies,
     Record,
 )
-from maxwell.util.zstd import zstd
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

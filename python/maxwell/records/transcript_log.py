@@ -130,7 +130,7 @@ class RequestParser:
             if value[key][0] != self._marker:
                 return None
             items = _decode_items(_decode_fields(short)[key])
-        except (LookupError, TypeError, ValueError, RecursionError):
+        except LookupError, TypeError, ValueError, RecursionError:
             return None
         for item in map(bytes, items[1:]):  # Only a comma and white space precede each.
             known_end = request.index(item, known_end) + len(item)
@@ -195,7 +195,7 @@ class TranscriptDecoder:
                 return DAMAGED
             encoded = self._decompress(record.content, base.dictionary(record.copies))
             content = _decode_content(encoded)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return DAMAGED
         if record.replaces_base:  # Its size is about to change.
             bases.drop(record.base)
@@ -227,7 +227,7 @@ class TranscriptDecoder:
 
     def _decompress(self, data: bytes, dictionary: bytes) -> bytes:
         """Raises `ValueError` unless `data` is one whole frame of a possible size."""
-        from maxwell.util.zstd import zstd
+        from compression import zstd
 
         self._bytes_left -= len(dictionary)
         prefix = zstd.ZstdDict(dictionary, is_raw=True).as_prefix if dictionary else None

@@ -152,5 +152,5 @@ def _users_ignore_file() -> Path:
 def _read(path: Path) -> bytes:
     try:
         return read_file(path, FILE_BYTES_MAX)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return b""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextvars import Context
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Hashable
@@ -12,11 +12,8 @@ if TYPE_CHECKING:
 ITEMS_MAX: Final = 500
 """The most items in a call, which keeps it within one NATS message."""
 
-K = TypeVar("K", bound="Hashable")
-T = TypeVar("T")
 
-
-class Coalescer(Generic[K, T]):
+class Coalescer[K: Hashable, T]:
     """Calls `send` once at a time for each key, with all the items that arrived in the meantime."""
 
     def __init__(

@@ -12,10 +12,9 @@ import select
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterable
+    from collections.abc import Buffer, Generator, Iterable
 
     from _typeshed import FileDescriptorLike
-    from typing_extensions import Buffer
 
 
 def read(descriptor: int, size: int) -> bytes:

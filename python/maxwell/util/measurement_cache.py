@@ -13,7 +13,7 @@ import time
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -30,8 +30,6 @@ _IDENTITY: Final = frozenset(
 )
 """The fields that identify an x86-64 processor, and an Arm64 one."""
 
-Record = TypeVar("Record")
-
 
 @cache
 def machine_id() -> str:
@@ -44,7 +42,7 @@ def machine_id() -> str:
     return hashlib.sha256("\n".join(lines).encode()).hexdigest()[:16]
 
 
-def load_measurement(
+def load_measurement[Record](
     kind: str, key: str, type_: type[Record], *, age_s_max: float | None = None
 ) -> Record | None:
     """Loads a cached record; returns None if it is missing, invalid or expired.

@@ -45,9 +45,8 @@ def sdk_authorities() -> list[str]:
 def trusting_context(authorities: Iterable[str]) -> ssl.SSLContext:
     """Returns a client context that trusts OpenSSL's default, and these files and directories.
 
-    It verifies the certificate's chain, dates and host name. Python 3.13 and later also require
-    extensions that many private authorities omit, such as the key usage. That check is off, so
-    that those certificates work with every supported Python.
+    It verifies the certificate's chain, dates and host name. Python also requires extensions that
+    many private authorities omit, such as the key usage. That check is off.
     """
     context = ssl.create_default_context()
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT

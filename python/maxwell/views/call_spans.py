@@ -5,14 +5,14 @@ The attribute names are spelled out, because the SDK's constants for them are no
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.records.model_bill import UNCOUNTED
 
 if TYPE_CHECKING:
     from maxwell.records.model_bill import CallStep
 
-Value: TypeAlias = str | int | bool | tuple[str, ...]
+type Value = str | int | bool | tuple[str, ...]
 
 PROVIDER_NAMES: Final = {
     "azure": "azure.ai.openai",

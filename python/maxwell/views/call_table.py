@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from maxwell.records.bill_groups import ConversationNames, labels_text
 from maxwell.records.model_bill import UNCOUNTED
@@ -28,7 +28,6 @@ TITLES: Final = (
 )  # fmt: skip
 STREAM_WIDTHS: Final = (14, 17, 12, 7, 6, 11, 6, 8, 10, 0)
 """Initial column widths for calls that are printed as they arrive."""
-_Cell = TypeVar("_Cell")
 _LEFT_JUSTIFIED: Final = frozenset({"job", "time", "model", "tools", "conversation", "notes"})
 
 
@@ -46,7 +45,7 @@ def clock_text(unix_ns: int) -> str:
     """Formats a time in the local time zone."""
     try:
         return time.strftime("%m-%d %H:%M:%S", time.localtime(unix_ns // NS_PER_S))
-    except (OverflowError, OSError, ValueError):
+    except OverflowError, OSError, ValueError:
         return "–"
 
 
@@ -150,7 +149,7 @@ class CallTable:
         self.titles: Final = self._row("job", TITLES, "conversation")
         self._widths = list(self._row(0, widths, 0))
 
-    def _row(self, job: _Cell, cells: Sequence[_Cell], conversation: _Cell) -> tuple[_Cell, ...]:
+    def _row[Cell](self, job: Cell, cells: Sequence[Cell], conversation: Cell) -> tuple[Cell, ...]:
         return (
             *[job] * self._has_jobs,
             *cells[:-1],

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from itertools import groupby
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
 from maxwell.records.transcript import Role, ToolCall, Turn
 
-_Json: TypeAlias = dict[str, Any]
+type _Json = dict[str, Any]
 
 _SYSTEM_KEYS: Final = ("system", "instructions", "systemInstruction", "system_instruction")
 _INPUT_KEYS: Final = ("messages", "contents", "input", "prompt", "inputText", "message", "content")

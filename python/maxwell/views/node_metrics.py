@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from maxwell.config.job_names import unqualified_name
 from maxwell.util.prometheus import histogram_lines, metric_lines
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from maxwell.records.rate_limits import RateLimit
     from maxwell.util.prometheus import Kind
 
-T = TypeVar("T")
 COMMIT_BOUNDS_S: Final = tuple((1 << power) / 1e3 for power in range(13))
 """Histogram bucket bounds for commit latency, from 1 ms to 4 s."""
 LABEL_LENGTH_MAX: Final = 200
@@ -441,7 +440,7 @@ def _labelled_metric(
     return metric_lines(f"maxwell_{name}", kind, text, samples)
 
 
-def _table(
+def _table[T](
     prefix: str,
     rows: Sequence[T],
     columns: Mapping[str, tuple[Kind, str, Callable[[T], str]]],

@@ -72,7 +72,7 @@ def test_port_in_use_and_invalid_key_are_errors(tmp_path: Path) -> None:
 def read(path: Path) -> dict[str, Any]:
     try:
         return json.loads(path.read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
 
 

@@ -2,8 +2,7 @@
 
 Usage: `PYTHONPATH=tests python -m support.cluster.old_release [COMMIT...]`
 
-The Python and Rust sources are the release's own. The Cargo manifests are the current ones, so that
-the compiled dependencies can be reused.
+The releases share their compiled Rust dependencies, and nothing is optimised, to save build time.
 """
 
 from __future__ import annotations
@@ -19,12 +18,7 @@ from pathlib import Path
 from support.guests import REPOSITORY
 
 ROOT = Path(os.environ.get("MAXWELL_TEST_RELEASES", REPOSITORY / ".cache/maxwell"))
-MANIFESTS = ("Cargo.toml", "Cargo.lock")
 BUILD_SCRIPTS = ("build_supervisor.py", "build_agent.py")
-UNOPTIMISED = "[profile.release.package]\n" + "".join(
-    f"maxwell-{crate} = {{ opt-level = 0, debug = false }}\n"
-    for crate in ("gateway", "kernel", "market", "proofs", "python", "supervisor", "vm-agent")
-)
 
 
 @dataclass(frozen=True)
@@ -60,43 +54,34 @@ RELEASES = {release.commit: release for release in (R8F54533, RDB02973, R4B6985D
 
 
 def extract(release: Release) -> None:
-    directory = release.directory
-    (directory / ".cargo").mkdir(parents=True, exist_ok=True)
-    (directory / ".cargo/config.toml").write_text(UNOPTIMISED)
-    parts = ("python", "crates", "docs", "examples", "guests", "tools")
+    release.directory.mkdir(parents=True, exist_ok=True)
+    parts = ("Cargo.toml", "Cargo.lock", "python", "crates", "docs", "examples", "guests", "tools")
     archive = subprocess.check_output(["git", "archive", release.commit, *parts], cwd=REPOSITORY)
-    subprocess.run(["tar", "--extract", "--touch"], input=archive, cwd=directory, check=True)
-    for name in MANIFESTS:
-        shutil.copy(REPOSITORY / name, directory / name)
-    # The manifests also name crates that were added later. The release does not call them.
-    for crate in (REPOSITORY / "crates").iterdir():
-        old_crate = directory / "crates" / crate.name
-        if old_crate.exists():
-            shutil.copy(crate / "Cargo.toml", old_crate)
-        else:
-            shutil.copytree(crate, old_crate)
+    extract = ["tar", "--extract", "--touch"]
+    subprocess.run(extract, input=archive, cwd=release.directory, check=True)
 
 
-def build(release: Release) -> None:
+def build(release: Release, target: Path) -> None:
     extract(release)
     directory = release.directory
-    shared = Path(os.environ.get("CARGO_TARGET_DIR", Path.home() / ".cache/maxwell/target"))
-    with tempfile.TemporaryDirectory() as target:
-        # A build in the shared directory would replace the current release's artifacts.
-        subprocess.run(["cp", "--archive", shared / "release", target], check=True)
-        environ = {**os.environ, "CARGO_TARGET_DIR": target}
-        for script in BUILD_SCRIPTS:
-            subprocess.run([sys.executable, directory / "tools" / script], env=environ, check=True)
-        subprocess.run(
-            ["cargo", "build", "--release"],
-            cwd=directory / "crates/python",
-            env={**environ, "PYO3_PYTHON": sys.executable, "PYO3_BUILD_EXTENSION_MODULE": "1"},
-            check=True,
-        )
-        shutil.copy(Path(target, "release/lib_native.so"), release.native_module)
+    environ = {
+        **os.environ,
+        "CARGO_TARGET_DIR": str(target),
+        "CARGO_PROFILE_RELEASE_OPT_LEVEL": "0",
+    }
+    for script in BUILD_SCRIPTS:
+        subprocess.run([sys.executable, directory / "tools" / script], env=environ, check=True)
+    subprocess.run(
+        ["cargo", "build", "--release", "--locked"],
+        cwd=directory / "crates/python",
+        env={**environ, "PYO3_PYTHON": sys.executable, "PYO3_BUILD_EXTENSION_MODULE": "1"},
+        check=True,
+    )
+    shutil.copy(target / "release/lib_native.so", release.native_module)
 
 
 if __name__ == "__main__":
-    for commit in sys.argv[1:] or RELEASES:
-        if not RELEASES[commit].native_module.exists():
-            build(RELEASES[commit])
+    with tempfile.TemporaryDirectory() as target:
+        for commit in sys.argv[1:] or RELEASES:
+            if not RELEASES[commit].native_module.exists():
+                build(RELEASES[commit], Path(target))

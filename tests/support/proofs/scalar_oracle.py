@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import product
-from typing import Any, TypeAlias
+from typing import Any
 
 from maxwell.proofs.model import Add, AvgPool, Conv2d, Dense, ProofModel, Requant, Table
 
-Tensor: TypeAlias = dict[tuple[int, ...], int]
+type Tensor = dict[tuple[int, ...], int]
 
 
 def requantise(acc: int, requant: Requant, table: Table, channel: int) -> int:

@@ -62,7 +62,7 @@ def _run(seed, scenario, on_note):
         world.run(scenario)
     except ViolationError as error:
         failure = str(error)
-    except (Exception, pytest.fail.Exception):
+    except Exception, pytest.fail.Exception:
         failure = traceback.format_exc()
     if story and failure:
         failure = f"story {story}: {failure}"

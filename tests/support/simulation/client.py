@@ -122,7 +122,7 @@ class Client:
         """Returns whether the node is a working member of its cluster, by its own account."""
         try:
             return (await self.ask(node_api_models.membership())).has_lease
-        except (MaxwellError, NoReplyError):
+        except MaxwellError, NoReplyError:
             return False
 
     async def usage(self):

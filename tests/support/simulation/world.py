@@ -328,5 +328,5 @@ async def attempted(request):
     """Awaits a request that a fault may break. Returns its result, or None if it fails."""
     try:
         return await request
-    except (MaxwellError, NoReplyError):
+    except MaxwellError, NoReplyError:
         return None

@@ -70,7 +70,9 @@ def test_checkpoint(home):
 
     resumed = FileTransfer(plan_shares(home, (), {}), 1_000, CHECKPOINT)
     later = dict.fromkeys(["both", "new", "edited", "removed"], "later")
-    resumed.feed(change_set(*map(file, later, later.values()), deleted("link"), deleted("d/b")))
+    resumed.feed(
+        change_set(*map(file, later, later.values(), strict=True), deleted("link"), deleted("d/b"))
+    )
     assert resumed.take_warnings() == []
     assert read_tree(home) == later | {"both": "user", "both.vm": "later", "kept": "old", "d": None}
 

@@ -325,7 +325,7 @@ impl Prepared {
 /// Consumes one opening of a weight commitment, or fails if the budget is exhausted.
 pub(crate) fn consume_opening(opened: &AtomicU32, openings: u32) -> Result<()> {
     let next = |opened: u32| (opened < openings).then_some(opened + 1);
-    let counted = opened.fetch_update(Ordering::SeqCst, Ordering::SeqCst, next);
+    let counted = opened.try_update(Ordering::SeqCst, Ordering::SeqCst, next);
     let spent = |_| ProofError::BudgetSpent(format!("the weights were opened {openings} times"));
     counted.map(|_| ()).map_err(spent)
 }

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -50,7 +50,6 @@ UNSIGNED_NOTE: Final = (
 _RECORD_BYTES_MAX: Final = 16 << 20
 """The limit of a saved run's reader, for a file's only record and for each line."""
 _READ_ERRORS: Final = (ConfigError, OSError, ValueError, RecursionError, msgspec.MsgspecError)
-_T = TypeVar("_T")
 
 
 class _Batch(msgspec.Struct, frozen=True):
@@ -239,7 +238,7 @@ def _tasks(files: RunFiles) -> Iterator[Task]:
         raise ChangedFile.at(TASKS_FILE, f"cannot be checked: {error}") from error
 
 
-def _decoded(files: RunFiles, name: str, kind: type[_T]) -> _T:
+def _decoded[T](files: RunFiles, name: str, kind: type[T]) -> T:
     try:
         with files.require(name, _RECORD_BYTES_MAX) as file:
             return msgspec.json.decode(file.read(), type=kind)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple
 
 from maxwell.batch.comparison.group_ranking import GroupTally
 from maxwell.batch.comparison.possible_scores import AttemptedRuns
@@ -15,9 +15,9 @@ if TYPE_CHECKING:
 
     from maxwell.records.task_results import TaskResult
 
-Value: TypeAlias = tuple[str, str]
+type Value = tuple[str, str]
 """A varied name and one of its values."""
-Group: TypeAlias = tuple[str, ...]
+type Group = tuple[str, ...]
 """A row's values in the compared columns."""
 
 

@@ -150,7 +150,7 @@ class ComparisonBuilder:
         """Ranks the groups apart for each value of the columns that `chosen` has no value for."""
         parts: dict[Group, list[GroupTally]] = {}
         for values, tally in counts.tallies.items():
-            first = tuple(map(chosen.get, self._columns, values))
+            first = tuple(map(chosen.get, self._columns, values, strict=True))
             parts.setdefault(first, []).append(tally)
         groups: list[ComparedGroup] = []
         for first, tallies in parts.items():

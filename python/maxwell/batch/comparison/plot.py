@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import textwrap
 from io import BytesIO
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Final, Literal, cast
 from warnings import catch_warnings
 
 import matplotlib as mpl
@@ -41,7 +41,7 @@ _CHAR_WIDTH_IN: Final = 0.0744
 """The size of the text beside a point."""
 _LINE_HEIGHT_IN: Final = 0.14
 
-_Cost: TypeAlias = Literal["dollars", "joules", "rank"]
+type _Cost = Literal["dollars", "joules", "rank"]
 _COST_LABELS: Final[dict[_Cost, str]] = {
     "dollars": "cost of model calls per task (USD)",
     "joules": "energy per task (J)",

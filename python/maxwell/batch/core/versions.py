@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from pathlib import PurePath
 from posixpath import commonpath
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from maxwell.records.task_results import TaskResult
 
-Digests: TypeAlias = dict[str, str]
+type Digests = dict[str, str]
 """The SHA-256 of files by their absolute paths, with a command's own script first."""
 _FILES_SHOWN: Final = 20
 """Every status of the batch has them."""

@@ -82,7 +82,7 @@ class RecordFile:
         """Returns the stored record, whose directory may be gone."""
         try:
             return msgspec.json.decode(os.pread(self._fd, _RECORD_BYTES, 0), type=Record)
-        except (msgspec.DecodeError, UnicodeError):
+        except msgspec.DecodeError, UnicodeError:
             return None
 
     def current(self) -> Record | None:

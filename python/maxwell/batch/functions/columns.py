@@ -88,7 +88,7 @@ class JsonCells:
 def _looks_like_json(text: str) -> bool:
     try:
         json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text in ("", "inf", "-inf")
     return True
 

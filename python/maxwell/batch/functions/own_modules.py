@@ -101,7 +101,7 @@ def _own_spec(name: str, parent: ModuleSpec | None) -> ModuleSpec | None:
         if spec is None:
             return None
         directories = list(spec.submodule_search_locations or ())
-    except (AttributeError, ImportError, KeyError, ValueError):
+    except AttributeError, ImportError, KeyError, ValueError:
         return None
     if spec.origin and not spec.has_location:  # It is built in or frozen.
         return None
@@ -128,14 +128,14 @@ def _saved(spec: ModuleSpec) -> SavedModule | None:
     try:
         with tokenize.open(spec.origin) as file:
             return SavedModule(os.path.abspath(spec.origin), file.read(), directories)
-    except (OSError, SyntaxError, UnicodeError):
+    except OSError, SyntaxError, UnicodeError:
         return None
 
 
 def _source_imports(name: str, module: SavedModule) -> list[str]:
     try:
         code = compile(module.source, module.path, "exec", dont_inherit=True)
-    except (SyntaxError, ValueError):  # The job reports it, if it does import the module.
+    except SyntaxError, ValueError:  # The job reports it, if it does import the module.
         return []
     return list(imported_names(code, package_name(name, module)))
 

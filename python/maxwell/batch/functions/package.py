@@ -146,7 +146,7 @@ def _check_signature(
         raise ConfigError(f"{subject} must return its result, not yield it", code="MX1006")
     try:
         signature = inspect.signature(function, follow_wrapped=False)
-    except (TypeError, ValueError):  # Native functions need not have one.
+    except TypeError, ValueError:  # Native functions need not have one.
         return
     try:
         signature.bind(*parameters)

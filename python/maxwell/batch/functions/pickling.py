@@ -173,7 +173,7 @@ class FunctionPickler(cloudpickle.Pickler):
         kind = type(value)
         if issubclass(kind, random.Random) or hasattr(kind, "random_raw"):
             self.generators.append(value)
-        elif issubclass(kind, type) and sys.version_info >= (3, 14):
+        elif issubclass(kind, type):
             # They are computed at their first use, by a function that cloudpickle omits.
             with suppress(Exception):
                 _ = value.__annotations__

@@ -132,7 +132,7 @@ class _Reach:
         if not self._is_own(kind.__module__):
             return ()
         parts: list[object] = [kind.__bases__, dict(vars(kind))]
-        with suppress(Exception):  # From Python 3.14, this evaluates them.
+        with suppress(Exception):  # This evaluates them.
             parts.append(inspect.get_annotations(kind))
         return parts
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from maxwell.views.pages.assembly import script_json
 
@@ -41,7 +41,7 @@ class Excerpt:
         return (self._start, self.omitted_chars, self._end) if self.omitted_chars else self._start
 
 
-Text: TypeAlias = str | Excerpt
+type Text = str | Excerpt
 
 
 class Excerpts:

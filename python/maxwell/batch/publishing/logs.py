@@ -79,7 +79,7 @@ def published_calls(publication: Publication, frames: Iterable[Frame], job: Proc
             continue
         try:
             pid, call = _decode_step(content)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             log.append((NOTE, b"the call log is damaged\n"))
             continue
         if not (is_withholding and call.get("is_judge")):

@@ -6,7 +6,7 @@ import json
 import os
 from collections import Counter
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -42,7 +42,6 @@ if TYPE_CHECKING:
     from maxwell.records.transcript import Exchange
 
 _TASKS_AT_ONCE: Final = 64
-_T = TypeVar("_T")
 
 
 class Publication:
@@ -156,7 +155,7 @@ class Publication:
             **self.masker.record(texts),
         )
 
-    def converted(self, value: _T, kind: type[_T]) -> _T:
+    def converted[T](self, value: T, kind: type[T]) -> T:
         """Publishes one of Maxwell's records."""
         record = msgspec.json.decode(msgspec.json.encode(value))
         published = self.record(record)

@@ -74,7 +74,7 @@ def _has_whole_export(run: SavedRun) -> bool:
             for file in score.files
             if file.path in (*EXPORTED_PATHS, HISTORY_FILE)
         )
-    except (OSError, MaxwellError):
+    except OSError, MaxwellError:
         return False
 
 
@@ -92,6 +92,6 @@ def _has_same_judge(run: SavedRun) -> bool:
         process = (work.process or {}) | {"account": "any"}
         tables = {"account": [{"name": "any"}], "process": [process]}
         fleet = parse_fleet(tables, Path(work.folder), source=Source("run"), use="submission")
-    except (MaxwellError, TypeError, msgspec.MsgspecError):
+    except MaxwellError, TypeError, msgspec.MsgspecError:
         return False
     return not CodeChange(record.code, found_code(fleet.processes[0], record.tasks)).has_new_judge

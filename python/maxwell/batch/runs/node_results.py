@@ -10,7 +10,7 @@ from datetime import datetime
 from functools import cached_property
 from heapq import merge
 from itertools import groupby
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from maxwell.records.run_files import RunFiles
-
-T = TypeVar("T")
 
 
 class _BatchRecord(msgspec.Struct):
@@ -208,7 +206,7 @@ class NodeResults:
                 raise self._files.error(self._state.name, f"task {index:,} is missing")
             yield dict(zip(columns, row or [], strict=True))
 
-    def _task_rows(self, table: str, indexes: range, kind: type[T]) -> Iterator[T | None]:
+    def _task_rows[T](self, table: str, indexes: range, kind: type[T]) -> Iterator[T | None]:
         """Yields a table's value for each task, or None if it has none."""
         query = f"SELECT key, value FROM {table} WHERE key >= ? ORDER BY key"  # noqa: S608 - trusted table name
         rows = self._state.rows(query, self._key(indexes.start))
@@ -245,7 +243,7 @@ class NodeResults:
             except ValueError as error:
                 raise self._files.error(self._archive.name, error) from error
 
-    def _decode(self, source: UntrustedDatabase, value: bytes, kind: type[T]) -> T:
+    def _decode[T](self, source: UntrustedDatabase, value: bytes, kind: type[T]) -> T:
         try:
             return msgspec.json.decode(value, type=kind)
         except (TypeError, ValueError, RecursionError, msgspec.MsgspecError) as error:

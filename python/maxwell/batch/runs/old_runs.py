@@ -17,7 +17,7 @@ import time
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -57,7 +57,6 @@ _OF_CONVERSION: Final = re.compile(rb"\.gitignore|\.copy|\.[0-9a-f]{16}")
 """The files that a conversion may have added before it was interrupted."""
 _DATABASE_VERSION_MAX: Final = 6
 _POLL_INTERVAL_S: Final = 0.05
-_T = TypeVar("_T")
 
 
 class _LogPosition(msgspec.Struct):
@@ -68,11 +67,11 @@ class _Record(msgspec.Struct, frozen=True):
     submission: str
 
 
-class _Submission(msgspec.Struct, Generic[_T], frozen=True):
-    process: _T
+class _Submission(msgspec.Struct, frozen=True):
+    process: msgspec.Raw
 
 
-def submitted_options(run: Path, kind: type[_T]) -> _T | None:
+def submitted_options[T](run: Path, kind: type[T]) -> T | None:
     """Returns the options of a run without a history, which only its node's database has."""
     with (
         suppress(ConfigError, TypeError, ValueError),
@@ -81,7 +80,8 @@ def submitted_options(run: Path, kind: type[_T]) -> _T | None:
     ):
         (record,) = database.row("SELECT value FROM batch_records") or (b"",)
         submission = msgspec.json.decode(record, type=_Record).submission
-        return msgspec.json.decode(submission, type=_Submission[kind]).process
+        options = msgspec.json.decode(submission, type=_Submission).process
+        return msgspec.json.decode(options, type=kind)
     return None
 
 

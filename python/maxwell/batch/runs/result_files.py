@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from contextlib import ExitStack, closing
 from itertools import takewhile
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from maxwell.records.run_files import RunFiles
-
-T = TypeVar("T")
 
 
 class _Header(msgspec.Struct):
@@ -70,7 +68,7 @@ class ResultFiles:
         records = self._jobs.skipping(lambda job: job.process.name < name)
         return list(map(self._complete, takewhile(lambda job: job.process.name == name, records)))
 
-    def _open(self, stack: ExitStack, name: str, kind: type[T]) -> SortedLines[T]:
+    def _open[T](self, stack: ExitStack, name: str, kind: type[T]) -> SortedLines[T]:
         lines = stack.enter_context(closing(SortedLines(self._files, name, kind)))
         if lines.size_bytes != self.status.sizes.get(name):
             raise self._files.error(name, "its size has changed since the run was saved")
@@ -98,7 +96,7 @@ def _decode_status(files: RunFiles, data: bytes) -> RunStatus:
     return status
 
 
-class SortedLines(Generic[T]):
+class SortedLines[T]:
     """An untrusted file of records. Several iterations can be in progress at once.
 
     Raises:

@@ -75,7 +75,7 @@ class SavedJob(JobDetails, frozen=True, kw_only=True):
         """Returns the size of its output on both streams, or 0 if its record is damaged."""
         try:
             parts = [_decode_output_size(part) for part in (self.record, self.earlier)]
-        except (ValueError, RecursionError, msgspec.MsgspecError):
+        except ValueError, RecursionError, msgspec.MsgspecError:
             return 0
         return sum(part.stdout_bytes for part in parts if part is not None)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from maxwell.records.api.models import Process
     from maxwell.records.task_results import TaskResult
 
-T = TypeVar("T")
 
 _INTERRUPTED: Final = Cancellation("killed", "the run was interrupted", "node_lost")
 
@@ -120,5 +119,5 @@ def _status(number: int, template: BatchTemplate, cursor: BatchCursor, ended_s: 
     return replace(status, batch=replace(status.batch, can_run_again=True))
 
 
-def _decode(value: bytes, kind: type[T]) -> T:
+def _decode[T](value: bytes, kind: type[T]) -> T:
     return msgspec.json.decode(value, type=kind, dec_hook=decode_path)

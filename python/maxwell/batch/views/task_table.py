@@ -157,7 +157,7 @@ class TaskTable:
         first = [titles, *islice(rows, _MEASURED_ROWS)]
         widths = [max(map(len, column)) for column in zip(*first, strict=True)]
         for row in chain(first, rows):
-            widths = list(map(max, widths, map(len, row)))
+            widths = list(map(max, widths, map(len, row), strict=True))
             yield "  ".join(
                 cell.rjust(width) if place in numbers else cell.ljust(width)
                 for place, (cell, width) in enumerate(zip(row, widths, strict=True))

@@ -384,7 +384,7 @@ def list_models(settings: Settings, *, json: bool) -> int:
     # A Rich table would truncate cells to fit the terminal.
     widths = [max(map(cell_len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
-        click.echo("  ".join(map(set_cell_size, row, widths)).rstrip())
+        click.echo("  ".join(map(set_cell_size, row, widths, strict=True)).rstrip())
     return 0
 
 

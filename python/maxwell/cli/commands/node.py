@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import click
 from msgspec.structs import replace
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from maxwell.client.requests import ApiRequest
     from maxwell.cluster.node_api_models import ClusterNode, Membership, StandaloneNode
 
-T = TypeVar("T")
 _POLL_S: Final = 1.0
 
 
@@ -156,7 +155,7 @@ def _with_outage(nodes: list[ClusterNode], status: Membership | None) -> list[Cl
     ]
 
 
-def _cluster_request(node: str | None, call: ApiRequest[T]) -> T:
+def _cluster_request[T](node: str | None, call: ApiRequest[T]) -> T:
     """Sends a cluster request; raises `NodeError` if the node is standalone."""
     with connect(node) as client:
         try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import time
-from typing import TYPE_CHECKING, Annotated, BinaryIO, Final, Literal, TypeVar
+from typing import TYPE_CHECKING, Annotated, BinaryIO, Final, Literal
 
 import msgspec
 
@@ -34,7 +34,6 @@ CpuPhase = Literal["idle", "one thread", "all threads", "cooling"]
 GpuPhase = Literal[
     "idle", "context", "load", "frozen", "waiting", "heavy", "light", "confined", "budget"
 ]
-_T = TypeVar("_T")
 
 
 class Header(msgspec.Struct, frozen=True):
@@ -196,7 +195,7 @@ class Trace:
     def __init__(self, records: Sequence[Record]) -> None:
         self._records = records
 
-    def select(self, kind: type[_T]) -> list[_T]:
+    def select[T](self, kind: type[T]) -> list[T]:
         return [record for record in self._records if isinstance(record, kind)]
 
 

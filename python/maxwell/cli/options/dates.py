@@ -32,7 +32,7 @@ def parse_days(text: str, *, what: str, today: date | None = None) -> tuple[date
             first = date.fromisoformat(f"{word}-01")
             return first, first.replace(day=calendar.monthrange(first.year, first.month)[1])
         day = _parse_day(word, today or datetime.now(UTC).date())
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ConfigError(
             f"{what}: invalid date {text!r}",
             code="MX1006",

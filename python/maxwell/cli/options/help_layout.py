@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 
-_Function = TypeVar("_Function", bound="Callable[..., Any]")
 OTHER_HEADING: Final = "Options"
 
 
@@ -34,7 +33,9 @@ class Option(click.Option):
         self.heading: Final = heading
 
 
-def options_under(heading: str) -> Callable[..., Callable[[_Function], _Function]]:
+def options_under[Function: Callable[..., Any]](
+    heading: str,
+) -> Callable[..., Callable[[Function], Function]]:
     """Returns a variant of `click.option` whose options `--help` lists under `heading`."""
     return partial(click.option, cls=Option, heading=heading)
 

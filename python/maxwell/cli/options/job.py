@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Sequence
 
     from maxwell.config.job_options import JobOption
-
-_Function = TypeVar("_Function", bound="Callable[..., object]")
 
 
 def _parse_cores(
@@ -50,7 +48,7 @@ _TYPES: Final[dict[str, object]] = {
 }
 
 
-def target_arguments(function: _Function) -> _Function:
+def target_arguments[Function: Callable[..., object]](function: Function) -> Function:
     """Adds the arguments of `run` and `submit`."""
     function = click.argument("args", nargs=-1, metavar="[-- ARGS]...")(function)
     metavar = "FLEET.toml|MODULE.wasm|SCRIPT.py|-- COMMAND"
@@ -86,7 +84,7 @@ solved_min_option: Final = click.option(
 )
 
 
-def pick_options(function: _Function) -> _Function:
+def pick_options[Function: Callable[..., object]](function: Function) -> Function:
     """Adds `--pick` and `--pick-margin`."""
     function = click.option(
         "--pick-margin",
@@ -109,7 +107,7 @@ def pick_options(function: _Function) -> _Function:
     )(function)
 
 
-def batch_flags(function: _Function) -> _Function:
+def batch_flags[Function: Callable[..., object]](function: Function) -> Function:
     """Adds the flags that choose the tasks of a new batch, and what they must achieve."""
     flag = partial(click.option, cls=Option, heading=BATCHES)
     tasks = flag(
@@ -146,15 +144,17 @@ def batch_flags(function: _Function) -> _Function:
     return function
 
 
-def job_flags(subcommand: str) -> Callable[[_Function], _Function]:
+def job_flags[Function: Callable[..., object]](subcommand: str) -> Callable[[Function], Function]:
     """Adds a subcommand's job options."""
     return flags_of(options_of(subcommand))
 
 
-def flags_of(options: Sequence[JobOption]) -> Callable[[_Function], _Function]:
+def flags_of[Function: Callable[..., object]](
+    options: Sequence[JobOption],
+) -> Callable[[Function], Function]:
     """Adds the flags of job options. Each becomes a keyword argument, named as in Python."""
 
-    def add(function: _Function) -> _Function:
+    def add(function: Function) -> Function:
         for option in reversed(options):
             flag = option.flag
             assert flag is not None

@@ -5,11 +5,8 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 import click
-
-Command = TypeVar("Command", bound=Callable[..., object])
 
 
 @dataclass
@@ -42,7 +39,7 @@ class Settings:
         )
 
 
-def common_options(command: Command) -> Command:
+def common_options[Command: Callable[..., object]](command: Command) -> Command:
     """Adds the `Settings` options to a click command."""
     for option in (
         click.option(

@@ -99,7 +99,7 @@ def terminal_width(stream: TextIO) -> int | None:
         return int(os.environ["COLUMNS"])
     try:
         return os.get_terminal_size(stream.fileno()).columns or None
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, TextIO, cast
 from maxwell.util import fdio
 
 if TYPE_CHECKING:
-    from typing_extensions import Buffer
+    from collections.abc import Buffer
 
 STDOUT: Final = 1
 STDERR: Final = 2

@@ -10,7 +10,7 @@ import zlib
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal
 
 from maxwell.client.task_lists.json_layouts import check_layout
 from maxwell.client.task_lists.json_values import array_items, read_object
@@ -40,7 +40,7 @@ from maxwell.util.user_file_io import read_stream
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-_Format: TypeAlias = Literal["table", "json", "text"]
+type _Format = Literal["table", "json", "text"]
 _FORMATS: Final[dict[str, _Format]] = {
     ".csv": "table", ".tsv": "table", ".jsonl": "json", ".ndjson": "json", ".json": "json",
 }  # fmt: skip

@@ -75,5 +75,5 @@ def _item(value: str, keys: Iterable[str]) -> str | None:
         if value == "null":
             return ""
         return msgspec.json.decode(value, type=str) if value.startswith('"') else value
-    except (msgspec.DecodeError, LookupError, ValueError, RecursionError):
+    except msgspec.DecodeError, LookupError, ValueError, RecursionError:
         return None

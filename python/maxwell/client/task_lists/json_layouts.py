@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from itertools import islice
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from maxwell.client.task_lists.rows import Reading
     from maxwell.client.task_lists.text import Text
 
-_Json: TypeAlias = "dict[str, _Json] | list[_Json] | str | float | None"
+type _Json = dict[str, _Json] | list[_Json] | str | float | None
 _SINGLE_VALUED: Final = frozenset({"id", "task_id", "instance_id", "task", "prompt", "question"})
 """The columns in which one task does not have several values."""
 
@@ -35,7 +35,7 @@ def check_layout(text: Text, name: str, reading: Reading, *, is_json: bool) -> N
             whole = None
         else:
             whole = json.load(text.open())
-    except (ValueError, msgspec.DecodeError, RecursionError):
+    except ValueError, msgspec.DecodeError, RecursionError:
         return  # Several lines of JSON end here.
     spans_lines = whole is not None and "\n" in text.open().read().strip()
     if whole is None or (spans_lines and is_json) or _is_table(whole, reading):

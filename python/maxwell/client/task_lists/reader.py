@@ -8,7 +8,7 @@ import re
 from collections.abc import Mapping
 from copy import copy
 from itertools import chain
-from typing import TYPE_CHECKING, Final, TypedDict, TypeVar, cast
+from typing import TYPE_CHECKING, Final, TypedDict, cast
 
 from msgspec.structs import replace
 
@@ -77,7 +77,6 @@ class TaskTerms(TypedDict, total=False):
 
 
 _TOTAL_LABEL: Final = re.compile(r"(?i)\s*((grand |sub)?totals?|sum|average)\s*:?\s*")
-_Terms = TypeVar("_Terms", bound=TaskTerms)
 
 
 def read_task_list(
@@ -181,7 +180,9 @@ def job_text(words: Sequence[str], terms: TaskTerms, variables: Iterable[str]) -
     return "\0".join([*words, os.fspath(terms.get("cwd") or ""), *values])
 
 
-def respelled_job(words: Sequence[str], terms: _Terms, tasks: TaskList) -> tuple[list[str], _Terms]:
+def respelled_job[Terms: TaskTerms](
+    words: Sequence[str], terms: Terms, tasks: TaskList
+) -> tuple[list[str], Terms]:
     """Returns a job's words and options, with `{task_id}` spelt like a column `Task ID`."""
     variables = tasks.variables or ()
     provided = [*task_template([], terms.get("escalate")).provided]
@@ -210,7 +211,7 @@ def _with_ids(tasks: TaskList, terms: TaskTerms) -> TaskList:
     return numbered(tasks, len(tasks.columns), {})
 
 
-def _with_filled_id(terms: _Terms, tasks: TaskList) -> _Terms:
+def _with_filled_id[Terms: TaskTerms](terms: Terms, tasks: TaskList) -> Terms:
     """Makes `{id}` in the working directory stand for the column that names the tasks."""
     directory = os.fspath(terms.get("cwd") or "")
     template = task_template(tasks.columns, terms.get("escalate"))

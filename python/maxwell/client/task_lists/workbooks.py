@@ -73,7 +73,7 @@ def workbook_records(data: bytes, name: str, reading: Reading) -> Iterator[Row]:
             _check_results(parts, candidates[0].part, name, reading)
             yield candidates[0].header
             yield from candidates[0].records
-    except (ConfigError, ImportError, Warning):
+    except ConfigError, ImportError, Warning:
         raise
     except Exception as error:  # openpyxl has no common type for the errors of a damaged file.
         message = f"{name} is damaged, or is not an .xlsx workbook"

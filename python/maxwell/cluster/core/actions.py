@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -104,8 +104,8 @@ class Lease(NamedTuple):
     until_ms: int
 
 
-StoreAction: TypeAlias = WriteNode | WriteJob | Announce | Notify | ReadJob | ScanJobs
-Action: TypeAlias = StoreAction | Enqueue | Start | Abandon | Stop | MoveVm | Renew
+StoreAction = WriteNode | WriteJob | Announce | Notify | ReadJob | ScanJobs
+type Action = StoreAction | Enqueue | Start | Abandon | Stop | MoveVm | Renew
 
-Amendment: TypeAlias = "Callable[[JobRow], JobRow]"
+type Amendment = Callable[[JobRow], JobRow]
 """An idempotent update to a job's stored state."""

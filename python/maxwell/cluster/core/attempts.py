@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal
 
 from maxwell.cluster.core.state_schema import NO_COST
 from maxwell.records.exit_policy import SUCCEEDED
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow, VmCheckpoint
     from maxwell.records.job_usage import JobUsage
 
-MoveFailure: TypeAlias = Literal["transfer", "incompatible", "unsupported"]
+type MoveFailure = Literal["transfer", "incompatible", "unsupported"]
 """Why a node did not take a VM: the transfer failed, the node cannot restore its checkpoints, or
 it cannot run the VM at all."""
 

@@ -128,8 +128,8 @@ class Capacity:
             names.update(self._uses)
         while names:
             use = self._use_of(name := names.pop())
-            change = map(sub, use, self._uses.pop(name, _Use()))
-            self._total = _Use(*map(add, self._total, change))
+            change = map(sub, use, self._uses.pop(name, _Use()), strict=True)
+            self._total = _Use(*map(add, self._total, change, strict=True))
             if any(use):
                 self._uses[name] = use
 

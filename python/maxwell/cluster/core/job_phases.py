@@ -9,12 +9,12 @@ in which a job waits, and `OwnedJobs` on those in which this node has claimed it
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
 
-Phase: TypeAlias = Literal["unassigned", "offered", "declined", "reserved", "running", "ended"]
+type Phase = Literal["unassigned", "offered", "declined", "reserved", "running", "ended"]
 """Refines the stored `JobRow.state`, in which the first three are all `waiting`."""
 
 TRANSITIONS: Final[dict[Phase, tuple[Phase, ...]]] = {

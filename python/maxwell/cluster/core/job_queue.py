@@ -6,7 +6,7 @@ the job, so a repeated message is harmless, and the job's coordinator replaces a
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal
 
 from msgspec.structs import replace
 
@@ -38,7 +38,7 @@ Otherwise, jobs that never sleep or exit would keep all later jobs out of the au
 POLL_MS: Final = 500
 """Interval at which a node that is not preferred looks for jobs that no other node has taken."""
 
-PullMode: TypeAlias = Literal["wait", "poll"]
+type PullMode = Literal["wait", "poll"]
 """A preferred node waits at the queue, and so gets a new job before any node that polls."""
 
 

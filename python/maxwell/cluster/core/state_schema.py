@@ -5,7 +5,7 @@ Rows change only by compare-and-set. `maxwell.cluster.ledger` replicates the bal
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import msgspec
 
@@ -31,9 +31,9 @@ MARGIN_MS: Final = 2_000
 HEARTBEAT_MS: Final = 4_000
 """The heartbeat interval."""
 
-NodeState: TypeAlias = Literal["up", "draining", "fenced", "left"]
-JobState: TypeAlias = Literal["waiting", "reserved", "running", "ended"]
-Restart: TypeAlias = Literal["never", "lost", "on-failure", "always"]
+type NodeState = Literal["up", "draining", "fenced", "left"]
+type JobState = Literal["waiting", "reserved", "running", "ended"]
+type Restart = Literal["never", "lost", "on-failure", "always"]
 OVERHEATED: Final = ("distress", "asleep")
 """Thermal states in which a node evacuates its jobs to protect its hardware."""
 

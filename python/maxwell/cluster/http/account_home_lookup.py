@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from starlette.routing import Route
@@ -39,8 +39,7 @@ _RETRY_HINT: Final = (
     "`maxwell node ls` shows its status"
 )
 
-T = TypeVar("T")
-_Tenure: TypeAlias = tuple[int, tuple[str, ...], str] | None
+type _Tenure = tuple[int, tuple[str, ...], str] | None
 """A node's epoch, adopted homes and holder. Grants move only when this changes."""
 
 
@@ -93,7 +92,7 @@ class HomeNodes:
         row = self._member.reconciler.nodes.get(node)
         return row and (row.epoch, row.adopted, self._member.reconciler.holder_of(node))
 
-    async def query(
+    async def query[T](
         self, path: str, kind: type[T], nodes: Iterable[str] | None = None
     ) -> dict[str, T]:
         """Sends a GET request to peers, and returns the successful responses by node."""

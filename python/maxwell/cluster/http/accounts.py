@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -45,8 +45,6 @@ if TYPE_CHECKING:
     from maxwell.node.http.engine_client import EngineClient
 
 _GRANT_ID: Final = re.compile(rf"(?:{PREFIX})?([0-9a-f]{{16}})")
-
-T = TypeVar("T")
 
 
 class AccountHandlers:
@@ -215,7 +213,7 @@ class AccountHandlers:
             account = (await self._engine.request(local, messages.AccountList)).accounts[0]
         return replace(account, name=split_account(account.name).name, node=node)
 
-    async def _forward(self, node: str, subject: str, call: requests.ApiRequest[T]) -> T:
+    async def _forward[T](self, node: str, subject: str, call: requests.ApiRequest[T]) -> T:
         check_not_outdated(self._member.reconciler.membership.ring, node)
         path = call.path.replace("%40", "@")  # The relay does not decode paths.
         try:

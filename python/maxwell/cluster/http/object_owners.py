@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import msgpack
 from starlette.responses import Response
@@ -45,8 +45,6 @@ _GROUP_WAIT_S: Final = 0.1
 _SYNC_INTERVAL_S: Final = 2.0
 _PAGE_INTERVAL_S: Final = 0.1
 """Lets a peer's workers write to its file during a long transfer."""
-
-_Result = TypeVar("_Result")
 
 
 class _Changes(NamedTuple):
@@ -103,8 +101,8 @@ class ClusterOwners:
                 return reply.body
         return None
 
-    async def _use_file(self, work: Callable[[], _Result]) -> _Result:
-        def work_alone() -> _Result:
+    async def _use_file[Result](self, work: Callable[[], Result]) -> Result:
+        def work_alone() -> Result:
             with self._file_lock:
                 return work()
 

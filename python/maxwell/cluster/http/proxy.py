@@ -227,7 +227,7 @@ class ProxyClient:
                     await send(_body_message(data, has_more=kind == Frame.DATA))
                 if kind == Frame.END:
                     return None
-        except (MaxwellError, TimeoutError, NatsError):
+        except MaxwellError, TimeoutError, NatsError:
             pass
         finally:
             if chunks is not None:
@@ -367,7 +367,7 @@ class ProxyServer:
                 if envelope.confirms_end:
                     await self._member.relay.request(envelope.source, "GET", f"{path}/end")
             await body.write(b"")
-        except (MaxwellError, NatsError):
+        except MaxwellError, NatsError:
             body.close()
 
     def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:

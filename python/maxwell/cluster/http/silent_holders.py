@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import asynccontextmanager, suppress
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from nats.errors import Error as NatsError
 
@@ -28,9 +28,9 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.member import Member
 
-_Rest: TypeAlias = tuple[int | None, int | None]
+type _Rest = tuple[int | None, int | None]
 """The amounts of an `UnreachedNode`."""
-_RestReader: TypeAlias = "Callable[[str, Replica], _Rest | None]"
+type _RestReader = Callable[[str, Replica], _Rest | None]
 """Takes a home and its ledger, and returns None if the grant or account is not in it."""
 
 

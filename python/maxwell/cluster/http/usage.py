@@ -81,7 +81,7 @@ class ClusterUsage:
         try:
             response = await self._member.relay.request(node, "GET", path, timeout_s=TIMEOUT_S)
             return [replace(row, node=node) for row in _decoder.decode(response.body)]
-        except (MaxwellError, msgspec.DecodeError):
+        except MaxwellError, msgspec.DecodeError:
             return None
 
 

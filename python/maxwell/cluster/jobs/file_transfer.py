@@ -291,7 +291,7 @@ class JobFiles:
                     return await self._download(name, digest)
             except InsufficientStorage:
                 raise
-            except (TimeoutError, NatsError):
+            except TimeoutError, NatsError:
                 pass
             except MaxwellError as error:
                 if error.code != UNREACHABLE:

@@ -7,12 +7,12 @@ transcript has at most 27. A byte is copied again only into a part that is half 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.jobs.peer_files import PARTIAL_SUFFIX, Result
 
-Parts: TypeAlias = dict[str, tuple[str, bytes]]
+type Parts = dict[str, tuple[str, bytes]]
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

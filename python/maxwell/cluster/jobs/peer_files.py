@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -19,7 +19,7 @@ IMAGES_PATH: Final = "/v1/cluster/images/"
 PARTIAL_SUFFIX: Final = " (partial)"
 """Follows the job's name in a `partial_transcripts` result, which hides it from other searches."""
 
-ResultKey: TypeAlias = tuple[str, str, int]
+type ResultKey = tuple[str, str, int]
 """The job's name and ID, and the attempt's fencing token."""
 
 

@@ -243,7 +243,7 @@ class RowSync:
         assert self.store is not None
         try:
             await self.store.scan("job")
-        except (TimeoutError, NatsError):
+        except TimeoutError, NatsError:
             return False
         return True
 

@@ -158,7 +158,7 @@ class ClusterStore:
         try:
             config = (await self._js.stream_info(STREAM)).config.evolve(**{setting: value})
             return getattr((await self._js.update_stream(config)).config, setting) == value
-        except (TimeoutError, NatsError):
+        except TimeoutError, NatsError:
             return False
 
     async def shared_key(self) -> bytes:
@@ -175,9 +175,9 @@ class ClusterStore:
                 headers = {"Nats-Expected-Last-Subject-Sequence": "0"}
                 try:
                     await self._js.publish(f"{SUBJECTS}{key}", default, headers=headers)
-                except (TimeoutError, NatsError):  # A peer may have created it first.
+                except TimeoutError, NatsError:  # A peer may have created it first.
                     await asyncio.sleep(0.2)
-            except (TimeoutError, NatsError):
+            except TimeoutError, NatsError:
                 await asyncio.sleep(1)
             else:
                 return value
@@ -300,7 +300,7 @@ class ClusterStore:
             return row_versions.decode_job(stored.data) if stored.data else None, stored.seq
         except NotFoundError:
             return None, 0
-        except (TimeoutError, NatsError, msgspec.DecodeError, row_versions.UnsupportedSchemaError):
+        except TimeoutError, NatsError, msgspec.DecodeError, row_versions.UnsupportedSchemaError:
             return None
 
     async def scan(self, kind: Literal["node", "job"]) -> None:
@@ -366,7 +366,7 @@ class ClusterStore:
                 self._watching = self._watched_keys()
                 async with self._subscription(self._watching, self._on_message):
                     await self._monitor_watch()
-            except (TimeoutError, NatsError):
+            except TimeoutError, NatsError:
                 await asyncio.sleep(1)
 
     async def _on_message(self, message: Any) -> None:  # noqa: ANN401 - untyped NATS message

@@ -356,7 +356,7 @@ class _Responder:
             await self._message.respond(_encode(head))
             if has_more:
                 await self._stream_body()
-        except (TimeoutError, NatsError):
+        except TimeoutError, NatsError:
             pass  # The reader has disconnected.
         finally:
             self._disconnected.set()

@@ -8,11 +8,11 @@ a gap and estimated by the energy model.
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import msgspec
 
-GapReason: TypeAlias = Literal["reboot", "clock", "gap", "reset", "implausible"]
+type GapReason = Literal["reboot", "clock", "gap", "reset", "implausible"]
 """Why a delta is unknown, in order: a reboot; a stalled or reversed clock; an interval long enough
 to hide a wrap; a decrease that one wrap cannot explain; more energy than the domain can draw.
 """

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
 
@@ -23,7 +23,7 @@ _DRIVER: Final = "intel-rapl"
 _ZONE: Final = re.compile(r"(?P<parent>[a-z-]+:(?P<number>[0-9a-f]+))(?P<part>:[0-9a-f]+)?")
 _SOCKET: Final = re.compile(r"package-(\d{1,9})")
 
-Kind: TypeAlias = Literal["psys", "package", "dram"]
+type Kind = Literal["psys", "package", "dram"]
 
 # Plausibility limits per domain: above any hardware of 2026, but low enough to detect a reset (262
 # kJ in a 100 ms epoch would be 2.6 MW).

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from fractions import Fraction
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Protocol
 
 from maxwell.config.account_names import split_account
 from maxwell.config.schema import URGENCY_MILLIS_DEFAULT
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.records.batch_standing import Resource
 
-Measure: TypeAlias = Literal["energy", "local_energy", "cost"]
+type Measure = Literal["energy", "local_energy", "cost"]
 
 _MEASURES: Final[dict[Resource, Measure]] = {
     "rate_limit": "energy",

@@ -6,15 +6,15 @@ An attempt has two processes, one after the other: its command, and then its jud
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal
 
 if TYPE_CHECKING:
     from maxwell.engine.core.judge_output import JudgeOutput
     from maxwell.records.exit_status import ExitStatus
     from maxwell.records.judging import Judging
 
-Stage: TypeAlias = Literal["running", "awaits_judge", "judged", "unjudged", "void"]
-Event: TypeAlias = Literal[
+type Stage = Literal["running", "awaits_judge", "judged", "unjudged", "void"]
+type Event = Literal[
     "judge_due", "verdict", "job_ended", "host_killed", "host_killed_after_shortage"
 ]
 

@@ -5,16 +5,13 @@ from __future__ import annotations
 import socket
 from collections import deque
 from contextlib import suppress
-from typing import Generic, TypeVar
-
-_T = TypeVar("_T")
 
 
-class ResultQueue(Generic[_T]):
+class ResultQueue[T]:
     """A thread-safe queue whose `fileno` becomes readable when it has results."""
 
     def __init__(self) -> None:
-        self._results: deque[_T] = deque()
+        self._results: deque[T] = deque()
         # A thread may outlive the queue. Unlike a bare descriptor, a closed socket is never reused.
         self._wakeup, self._waker = socket.socketpair(
             type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK
@@ -23,12 +20,12 @@ class ResultQueue(Generic[_T]):
     def fileno(self) -> int:
         return self._wakeup.fileno()
 
-    def put(self, result: _T) -> None:
+    def put(self, result: T) -> None:
         self._results.append(result)
         with suppress(OSError):  # The socket is full or closed.
             self._waker.send(b"!")
 
-    def take(self) -> list[_T]:
+    def take(self) -> list[T]:
         """Returns the results added since the last call."""
         with suppress(BlockingIOError):
             self._wakeup.recv(4_096)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.transcript_format import Entry
 
-Outcome: TypeAlias = Literal["written", "failed", "full"]
+type Outcome = Literal["written", "failed", "full"]
 """After a record has `failed`, later ones must not refer to it. None follows once it is `full`."""
 _NOTES_BYTES: Final = 4_096
 """Room that the records leave for the last notes."""

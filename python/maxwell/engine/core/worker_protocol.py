@@ -6,7 +6,7 @@ messages are plain maps with an `op` key; incoming ones are typed here.
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import msgspec
 
@@ -20,7 +20,7 @@ FRAME_BYTES_MAX: Final = 64 << 20
 MESSAGES_PER_FRAME_MAX: Final = 256
 
 
-Message: TypeAlias = dict[str, object]
+type Message = dict[str, object]
 """A control message for a cell: an `op` key and the fields of that operation."""
 
 
@@ -149,7 +149,7 @@ class SchedulerFallback(msgspec.Struct, frozen=True, tag_field="event", tag="sch
     """The CPU time that the kernel scheduler did not record, which was billed from `cpu.stat`."""
 
 
-CellEvent: TypeAlias = (
+type CellEvent = (
     Started
     | Output
     | ResultReported

@@ -51,7 +51,7 @@ def _is_array(text: str, item_types: tuple[type, ...]) -> bool:
         return False
     try:
         items = cast("list[object]", msgspec.json.decode(text))
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return False
     return all(isinstance(item, item_types) for item in items)
 

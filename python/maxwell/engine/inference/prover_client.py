@@ -14,7 +14,7 @@ import sys
 import threading
 import time
 from collections import deque
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -36,7 +36,7 @@ POLL_INTERVAL_S: Final = 0.1
 hold the lock.
 """
 
-JobKey: TypeAlias = tuple[int, int]
+type JobKey = tuple[int, int]
 """Job identifier: PID and request number."""
 
 

@@ -242,7 +242,7 @@ def main(arguments: list[str]) -> int:
         while True:
             try:
                 job = receive(pipe, decoder)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 return 0
             send(pipe, worker.execute(job))
 

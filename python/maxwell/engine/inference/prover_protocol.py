@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal, TypeVar
+from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
 
@@ -57,8 +57,6 @@ class JobResult(msgspec.Struct, frozen=True, kw_only=True):
     output_commitment: bytes = b""
 
 
-Received = TypeVar("Received", Job, JobResult)
-
 _encoder: Final = msgspec.msgpack.Encoder()
 
 
@@ -72,7 +70,9 @@ def send(sock: socket.socket, message: Job | JobResult) -> None:
     sock.sendall(frame(body))
 
 
-def receive(source: socket.socket, decoder: msgspec.msgpack.Decoder[Received]) -> Received:
+def receive[Received: (Job, JobResult)](
+    source: socket.socket, decoder: msgspec.msgpack.Decoder[Received]
+) -> Received:
     """Blocks until one message is received.
 
     Raises:

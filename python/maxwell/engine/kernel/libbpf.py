@@ -52,7 +52,7 @@ def library_version() -> tuple[int, int] | None:
     try:
         found = ctypes.CDLL(LIBRARY)
         return found.libbpf_major_version(), found.libbpf_minor_version()
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         return None
 
 

@@ -6,7 +6,7 @@ import signal
 import threading
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from maxwell.config import FleetConfig
 from maxwell.engine.core.journal import Journal
@@ -29,10 +29,10 @@ if TYPE_CHECKING:
     from maxwell.records.status_snapshot import NodeView
 
 
-OnView: TypeAlias = "Callable[[NodeView], None]"
-OnOutput: TypeAlias = "Callable[[str, str, bytes, int], None]"
-OnCompile: TypeAlias = "Callable[[Compiling], None]"
-OnTrial: TypeAlias = "Callable[[TrialProgress], None]"
+type OnView = Callable[[NodeView], None]
+type OnOutput = Callable[[str, str, bytes, int], None]
+type OnCompile = Callable[[Compiling], None]
+type OnTrial = Callable[[TrialProgress], None]
 
 
 def run_fleet(

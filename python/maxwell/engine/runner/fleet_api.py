@@ -11,7 +11,7 @@ from __future__ import annotations
 import sys
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Self, TypeAlias
+from typing import TYPE_CHECKING, Final, Self
 
 from maxwell.config import parse_fleet, parse_node, process_name
 from maxwell.config.table_reader import Source
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 BUDGET_DEFAULT: Final = "60 J"
 FUNDS_UJ_DEFAULT: Final = 5_000_000
 
-Quantity: TypeAlias = str
+type Quantity = str
 """A number with its unit, such as `"5 J"`, `"12 W"`, `"75 s"` or `"64 MiB"`."""
 
 

@@ -13,7 +13,7 @@ import logging
 import os
 import shutil
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -96,9 +96,9 @@ class TrialProgress(msgspec.Struct, frozen=True, kw_only=True):
     worker: str
 
 
-TrialRunner: TypeAlias = (
-    "Callable[[FleetConfig, Mapping[str, Resolver], Callable[[NodeView], bool]], RunRecord]"
-)
+type TrialRunner = Callable[
+    [FleetConfig, Mapping[str, Resolver], Callable[[NodeView], bool]], RunRecord
+]
 """Runs a fleet with the given resolvers until a condition holds; returns its record."""
 
 

@@ -57,7 +57,7 @@ class ProxyLinks:
                 _record(entry.warnings, refusal)
             rules = entry.config.sandbox
             link.send(json.dumps([rules.allow_out, rules.deny_out] if rules else []).encode())
-        except (OSError, ValueError, KeyError):  # The proxy has disconnected, or its job has ended.
+        except OSError, ValueError, KeyError:  # The proxy has disconnected, or its job has ended.
             self._epoll.unregister(link)
             self._links.pop(descriptor)[0].close()
 

@@ -47,7 +47,7 @@ def bedrock_settings(environ: Mapping[str, str]) -> dict[str, str]:
     if PACKED_VARIABLE in environ:
         try:
             return msgspec.json.decode(environ[PACKED_VARIABLE], type=dict[str, str])
-        except (msgspec.DecodeError, UnicodeError):
+        except msgspec.DecodeError, UnicodeError:
             return {}
     if any(environ.get(name, "").lower() == "true" for name in _FIXED_ENDPOINT_SWITCHES):
         return {}

@@ -6,7 +6,7 @@ available. A reservation takes a round trip; settlement needs no reply.
 
 from __future__ import annotations
 
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple
 
 import msgspec
 
@@ -247,12 +247,12 @@ class Close(msgspec.Struct, tag="close"):
     """Whether the calls that have been sent run to their end, or until a further `Close`."""
 
 
-Denial: TypeAlias = Literal["offer_again", "needs_bound", "refused"]
+type Denial = Literal["offer_again", "needs_bound", "refused"]
 """`offer_again` asks for the call's next offer. `refused` is final, and is recorded on the bill.
 
 `needs_bound` asks for an offer without a `forecast`, because a hard dollar limit applies.
 """
-Outcome: TypeAlias = Literal["granted", "offer_again", "needs_bound", "refused", "overdue"]
+type Outcome = Literal["granted", "offer_again", "needs_bound", "refused", "overdue"]
 """The result of a request. A call is `overdue` if it cannot wait any longer; see `Clearance`."""
 
 
@@ -277,7 +277,7 @@ class Granted(msgspec.Struct, tag="granted"):
 
 # Messages from the gateway.
 
-ReserveMode: TypeAlias = Literal["immediate", "tentative", "final"]
+type ReserveMode = Literal["immediate", "tentative", "final"]
 """How a reservation request handles insufficient funds. `immediate` never waits, and only `final`
 records a denial on the bill.
 """
@@ -473,11 +473,9 @@ class Load(msgspec.Struct, tag="load", frozen=True):
     longest_wait_ms: int = 0
 
 
-Instruction: TypeAlias = (
-    Setup | OwnerKeys | RestartTranscript | Close | Elsewhere | Retire | Handover
-)
-ToGateway: TypeAlias = Instruction | Granted
-ToOwner: TypeAlias = (
+type Instruction = Setup | OwnerKeys | RestartTranscript | Close | Elsewhere | Retire | Handover
+type ToGateway = Instruction | Granted
+type ToOwner = (
     Reserve
     | Reuse
     | Withdraw

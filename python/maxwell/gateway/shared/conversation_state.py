@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 
 CONVERSATIONS_MAX: Final = 4_096
 """The size of each group in `Recent`."""
-_K = TypeVar("_K")
-_V = TypeVar("_V")
 
 
 class ConversationState(msgspec.Struct, array_like=True, gc=False):
@@ -36,16 +34,16 @@ class ConversationState(msgspec.Struct, array_like=True, gc=False):
     searches: tuple[int, int] | None = None
 
 
-class Recent(Generic[_K, _V]):
+class Recent[K, V]:
     """Forgets the least recently used entries, but single calls never displace continued ones."""
 
     def __init__(self) -> None:
-        self._groups = [OrderedDict[_K, _V]() for _ in ("single", "single and named", "continued")]
+        self._groups = [OrderedDict[K, V]() for _ in ("single", "single and named", "continued")]
 
-    def get(self, key: _K) -> _V | None:
+    def get(self, key: K) -> V | None:
         return next((group[key] for group in self._groups if key in group), None)
 
-    def put(self, key: _K, value: _V, *, is_continued: bool, is_named: bool = False) -> _V | None:
+    def put(self, key: K, value: V, *, is_continued: bool, is_named: bool = False) -> V | None:
         """Returns the entry that was forgotten to make room, if any."""
         for group in self._groups:
             group.pop(key, None)
@@ -53,7 +51,7 @@ class Recent(Generic[_K, _V]):
         group[key] = value
         return group.popitem(last=False)[1] if len(group) > CONVERSATIONS_MAX else None
 
-    def values(self) -> list[_V]:
+    def values(self) -> list[V]:
         return [value for group in self._groups for value in group.values()]
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
 
@@ -14,10 +14,10 @@ REQUESTS: Final = 0
 TOKENS: Final = 1
 INPUT_TOKENS: Final = 2
 OUTPUT_TOKENS: Final = 3
-Units: TypeAlias = tuple[int, int, int, int]
+type Units = tuple[int, int, int, int]
 """An amount in each of the `DIMENSIONS`."""
 
-Counting: TypeAlias = Literal["larger", "sum", "input", "usage"]
+type Counting = Literal["larger", "sum", "input", "usage"]
 """What a provider's limit on `tokens` counts: the larger or the sum of the input and the output
 maximum, only the input, or the input and the actual output.
 """
@@ -98,14 +98,14 @@ class Count(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The period that the provider states, if any."""
 
 
-Verdict: TypeAlias = Literal[
+type Verdict = Literal[
     "accepted", "limited", "overloaded", "unsent", "failed", "rejected", "no_flex"
 ]
 """How a provider answered. Waiting helps a `limited` or `overloaded` call, and not a `rejected`
 one. It helps an `unsent` one, or one that `failed` with a server error, only in an outage.
 `no_flex` is the refusal of a flex tier that the gateway chose, and says nothing about other calls.
 """
-Doubt: TypeAlias = Literal["credit", "size"]
+type Doubt = Literal["credit", "size"]
 """Other meanings of a `limited` verdict: exhausted credit, or a call that can never fit."""
 
 

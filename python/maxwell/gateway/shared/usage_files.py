@@ -111,6 +111,6 @@ def _decode(line: bytes) -> Settle | None:
         return None
     try:
         _, settlement = read_by_owner(message)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None
     return settlement if isinstance(settlement, Settle) else None

@@ -142,8 +142,8 @@ def _read_all(
     if cores == 1 or len(numbers) == 1 or size < SHARED_BYTES:
         yield from filter(None, map(read, numbers))
         return
-    # Python 3.14's default method runs the caller's main module again, and imports modules from
-    # the working directory.
+    # The default method runs the caller's main module again, and imports modules from the
+    # working directory.
     with ProcessPoolExecutor(min(cores, len(numbers)), get_context("fork")) as pool:
         pending: deque[Future[SegmentResult | None]] = deque()
         try:

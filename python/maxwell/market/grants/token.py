@@ -260,7 +260,7 @@ class Token:
             programs = _decode(text) if len(text) > _SHORT_BYTES_MAX else None
             ids = [sha256(signature).hexdigest()[:16] for signature in self._token.signatures()]
             self._sources = [self._token.block_source(index) for index in range(len(ids))]
-            plain = list(map(_plain_block, ids, self._sources))
+            plain = list(map(_plain_block, ids, self._sources, strict=True))
             blocks = [block for block in plain if block is not None]
             self._is_plain = len(blocks) == len(ids)
             if not self._is_plain:

@@ -10,7 +10,7 @@ interprets tags and accepts several encodings of one value.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NoReturn, TypeAlias
+from typing import TYPE_CHECKING, Final, NoReturn
 
 import cbor2
 
@@ -23,10 +23,8 @@ SIGN1_TAG: Final = 18
 DEPTH_MAX: Final = 6
 """Maximum nesting depth. Valid receipts and statements nest at most 4 levels."""
 
-Value: TypeAlias = "int | bytes | str | bool | list[Value] | dict[int, Value] | Tagged | None"
-Encodable: TypeAlias = (
-    "int | bytes | str | bool | Sequence[Encodable] | Mapping[int, Encodable] | None"
-)
+type Value = int | bytes | str | bool | list[Value] | dict[int, Value] | Tagged | None
+type Encodable = int | bytes | str | bool | Sequence[Encodable] | Mapping[int, Encodable] | None
 
 _ONE_BYTE: Final = 24
 _SIMPLE: Final[dict[int, bool | None]] = {20: False, 21: True, 22: None}

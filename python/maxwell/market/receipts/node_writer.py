@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
@@ -31,16 +31,14 @@ if TYPE_CHECKING:
     from maxwell.market.receipts.receipt import Receipt
 
 NO_HASH: Final = bytes(32)
-_K = TypeVar("_K", contravariant=True)
-_T = TypeVar("_T", contravariant=True)
 
 
-class WritableTable(Protocol[_K, _T]):
+class WritableTable[K, T](Protocol):
     """A state database table. Changes are written by the next transaction."""
 
-    def __setitem__(self, key: _K, value: _T, /) -> None: ...
+    def __setitem__(self, key: K, value: T, /) -> None: ...
 
-    def __delitem__(self, key: _K, /) -> None: ...
+    def __delitem__(self, key: K, /) -> None: ...
 
 
 class ChainRow(msgspec.Struct):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -17,10 +17,8 @@ BODY_BYTES_MAX: Final = 16 << 20
 """Commands receive their input in one message."""
 CONTROL_BYTES_MAX: Final = 4 << 20
 
-T = TypeVar("T")
 
-
-async def read_json(request: Request, kind: type[T], bytes_max: int = CONTROL_BYTES_MAX) -> T:
+async def read_json[T](request: Request, kind: type[T], bytes_max: int = CONTROL_BYTES_MAX) -> T:
     """Decodes a request's body; an empty one selects the defaults. Raises `E2bError`."""
     body = bytearray()
     async for part in request.stream():
@@ -29,7 +27,7 @@ async def read_json(request: Request, kind: type[T], bytes_max: int = CONTROL_BY
     return decode_json(body or b"{}", kind)
 
 
-def decode_json(data: bytes | bytearray, kind: type[T]) -> T:
+def decode_json[T](data: bytes | bytearray, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(data, type=kind)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:

@@ -373,7 +373,7 @@ def run_on_host(
                     path.write_bytes(data)
                     added.append(read_layer(path))
                     tree.add_layer(path)
-        except (_NeedsVmError, ConfigError):
+        except _NeedsVmError, ConfigError:
             return None
     return added
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from base64 import b64decode
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from starlette.responses import StreamingResponse
 
@@ -29,8 +29,6 @@ if TYPE_CHECKING:
 STREAM_TYPE: Final = "application/connect+json"
 _ENVELOPE: Final = struct.Struct(">BI")
 _END: Final = 2
-
-T = TypeVar("T")
 
 
 class GuestRequest(NamedTuple):
@@ -52,7 +50,7 @@ class GuestRequest(NamedTuple):
             raise invalid("the Authorization header is not valid Basic authentication") from None
         return name or self.sandbox.record.user
 
-    async def message(self, kind: type[T]) -> T:
+    async def message[T](self, kind: type[T]) -> T:
         """Returns the only message of a unary or streaming request."""
         if not self.request.headers.get("content-type", "").startswith(STREAM_TYPE):
             return await read_json(self.request, kind, BODY_BYTES_MAX)
@@ -64,8 +62,8 @@ class GuestRequest(NamedTuple):
         return decode_json(found or b"{}", kind)
 
 
-UnaryMethod: TypeAlias = "Callable[[GuestRequest], Awaitable[object]]"
-StreamMethod: TypeAlias = "Callable[[GuestRequest], Awaitable[AsyncGenerator[object]]]"
+type UnaryMethod = Callable[[GuestRequest], Awaitable[object]]
+type StreamMethod = Callable[[GuestRequest], Awaitable[AsyncGenerator[object]]]
 """Reads the request, and returns the messages of the response."""
 
 

@@ -241,7 +241,7 @@ async def _restart_timeout(sandbox: Sandbox, timeout_s: int) -> None:
 def _read_time(text: str | None) -> int:
     try:
         return round(datetime.fromisoformat(text).timestamp() * 1_000) if text else 0
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise invalid(f"startedAfter: invalid time {str(text)[:40]!r}") from None
 
 

@@ -7,7 +7,7 @@ import re
 import secrets
 from contextlib import closing, suppress
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Annotated, Final, TypeAlias
+from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -39,8 +39,8 @@ READY_TIMEOUT_S: Final = 300
 _CLIENT_LEFT: Final = "its client left before it was ready"
 _UNTIL_READY: Final = 'until "$0" -l -c "$1"; do sleep 0.2; done'
 
-Seconds: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=TIMEOUT_S_MAX)]
-_Count: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=1 << 24)]
+type Seconds = Annotated[int, msgspec.Meta(ge=0, le=TIMEOUT_S_MAX)]
+type _Count = Annotated[int, msgspec.Meta(ge=1, le=1 << 24)]
 
 
 class _AutoResume(msgspec.Struct, frozen=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 from copy import copy
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlencode
 
 import msgspec
@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from starlette.types import ASGIApp
-
-T = TypeVar("T")
 
 
 class NodeCalls:
@@ -60,7 +58,7 @@ class NodeCalls:
         await request.write(b"" if body is None else encode(body), is_last=True)
         return await successful(request)
 
-    async def ask(
+    async def ask[T](
         self,
         kind: type[T],
         method: str,
@@ -89,7 +87,7 @@ async def successful(request: InternalRequest) -> InternalRequest:
         raise E2bError(status, body[:1_000].decode(errors="replace")) from None
 
 
-class JsonLines(Generic[T]):
+class JsonLines[T]:
     """Decodes a response that has one record per line. The creator must call `close`."""
 
     def __init__(self, response: InternalRequest, kind: type[T]) -> None:

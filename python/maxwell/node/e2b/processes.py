@@ -7,7 +7,7 @@ import signal
 from base64 import b64encode
 from contextlib import closing, suppress
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Annotated, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import msgspec
 
@@ -29,7 +29,7 @@ _INPUT_BYTES: Final = 1 << 20
 _DEADLINE_SLACK_S: Final = 0.5
 """A client's timer starts first, so it disconnects shortly before its deadline passes here."""
 _SIGNALS: Final = {"SIGNAL_SIGTERM": signal.SIGTERM, "SIGNAL_SIGKILL": signal.SIGKILL}
-_Cells: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=0xFFFF)]
+type _Cells = Annotated[int, msgspec.Meta(ge=0, le=0xFFFF)]
 
 
 class _Size(msgspec.Struct, frozen=True):

@@ -8,7 +8,7 @@ from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, NamedTuple, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.errors import MaxwellError
 from maxwell.node.e2b.errors import E2bError
@@ -46,8 +46,6 @@ TENANT_TEMPLATES_MAX: Final = 1_000
 _BUILT_IN: Final = {BASE: "default", "default": "default", INTERPRETER: INTERPRETER, CODING: CODING}
 _E2B_IMAGES: Final = {"e2bdev/base": BASE, "e2bdev/code-interpreter": INTERPRETER}
 
-P = ParamSpec("P")
-T = TypeVar("T")
 LEASE_S: Final = 120
 
 
@@ -270,7 +268,7 @@ def not_found(text: str) -> E2bError:
     )
 
 
-async def in_background(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+async def in_background[**P, T](function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Runs slow work in a thread that does not delay the exit of the process."""
     future: Future[T] = Future()
 

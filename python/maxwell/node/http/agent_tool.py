@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 from urllib.parse import parse_qsl
 
 import msgspec
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 
     from maxwell.node.http.exec_connection import ExecConnection
 
-T = TypeVar("T")
 
 RESULT_BYTES_MAX: Final = 64 << 20
 """The size of a listing."""
@@ -74,7 +73,7 @@ class AgentTool:
                 break
         return b""
 
-    async def read_records(self, kind: type[T]) -> list[T] | None:
+    async def read_records[T](self, kind: type[T]) -> list[T] | None:
         """Returns all output as lines of JSON, or None if the tool has failed."""
         lines = bytearray()
         while data := await self.read():
@@ -135,11 +134,11 @@ class _DuplexResponse(ClosingStreamingResponse):
         await self._forwarding
 
 
-def decode_records(lines: bytes | bytearray, kind: type[T]) -> list[T]:
+def decode_records[T](lines: bytes | bytearray, kind: type[T]) -> list[T]:
     """Validates a tool's lines of JSON, since the job can control the tool."""
     try:
         return msgspec.json.Decoder(kind).decode_lines(lines)
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         raise NodeError(
             "the agent in the job's sandbox sent a malformed result",
             hint="check whether the job interferes with the `maxwell-vm-agent` process",

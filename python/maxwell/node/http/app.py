@@ -11,7 +11,7 @@ import asyncio
 import socket
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 import msgspec
 import uvicorn
@@ -130,7 +130,7 @@ class App:
             await _exception_response(error, scope)(scope, receive, send)
 
 
-PeerKeyOpener: TypeAlias = "Callable[[str], Awaitable[str | None]]"
+type PeerKeyOpener = Callable[[str], Awaitable[str | None]]
 """Returns what `maxwell.node.e2b.keys.open_key` does on the peer that issued an API key."""
 
 
@@ -147,7 +147,7 @@ class ClusterService(NamedTuple):
     has_joined: Callable[[], bool] | None = None
 
 
-JoinCluster: TypeAlias = "Callable[[EngineClient, History, Path, UploadStore], ClusterService]"
+type JoinCluster = Callable[[EngineClient, History, Path, UploadStore], ClusterService]
 
 
 class NodeApi:

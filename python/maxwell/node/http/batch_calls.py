@@ -52,7 +52,7 @@ class BatchCalls:
         try:
             body = b"".join([part async for part in self._get(name)])
             return msgspec.json.decode(body, type=Process)
-        except (MaxwellError, msgspec.DecodeError):
+        except MaxwellError, msgspec.DecodeError:
             return None
 
     async def lines(self, batch: Process, *, follow: bool) -> AsyncGenerator[bytes]:

@@ -43,7 +43,7 @@ async def relay_call(
     try:
         head = h11.Request(method=scope["method"], target=target.replace(*keys), headers=headers)
         await link.connect(http.send(head))
-    except (OSError, h11.ProtocolError):
+    except OSError, h11.ProtocolError:
         link.abort()
         return False
     upload = asyncio.create_task(_upload(http, link, receive, delivery))
@@ -67,7 +67,7 @@ async def relay_call(
                     return has_begun
                 case _:
                     http.receive_data(await link.receive())
-    except (OSError, h11.ProtocolError):
+    except OSError, h11.ProtocolError:
         return has_begun  # The server closes the connection of an unfinished response.
     finally:
         upload.cancel()

@@ -6,7 +6,7 @@ import asyncio
 from collections import deque
 from contextlib import suppress
 from itertools import count
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -48,8 +48,6 @@ FEED_LINES_MAX: Final = 10_000
 FEED_BYTES_MAX: Final = 256 << 20
 """Maximum event backlog; slower subscribers are disconnected."""
 _PAUSE_CHANGES: Final = ("paused", "resumed")
-
-R = TypeVar("R", bound=msgspec.Struct)
 
 
 class ProcessWatch:
@@ -172,7 +170,7 @@ class EngineClient:
         self.awaits_delivery: Final = asyncio.Event()
         self._loop.add_reader(channel.fileno(), self._read)
 
-    async def request(self, operation: Operation, kind: type[R]) -> R:
+    async def request[R: msgspec.Struct](self, operation: Operation, kind: type[R]) -> R:
         """Sends a request to the engine and waits for a response of type `kind`.
 
         Raises:
@@ -185,7 +183,7 @@ class EngineClient:
         async with self.replication(operation):
             return await self._request(operation, kind, lambda _: None)
 
-    async def request_locally(self, operation: Operation, kind: type[R]) -> R:
+    async def request_locally[R: msgspec.Struct](self, operation: Operation, kind: type[R]) -> R:
         """Like `request`, but leaves `replication` to the caller."""
         return await self._request(operation, kind, lambda _: None)
 
@@ -287,7 +285,7 @@ class EngineClient:
         for feed in self._feeds:
             feed.end()
 
-    async def _request(
+    async def _request[R: msgspec.Struct](
         self, operation: Operation, kind: type[R], on_response: Callable[[R], None]
     ) -> R:
         """Sends a request. `on_response` runs before any later engine message is handled."""

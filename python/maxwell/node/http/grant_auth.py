@@ -10,7 +10,7 @@ from __future__ import annotations
 from contextvars import ContextVar
 from functools import cache, partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 from starlette.datastructures import Headers, MutableHeaders
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from maxwell.node.rpc.messages import Submit
     from maxwell.records.api.models import GrantLimit, NewGrant, Submission
 
-GrantRouter: TypeAlias = "Callable[[str, bool], Awaitable[ASGIApp | None]]"
+type GrantRouter = Callable[[str, bool], Awaitable[ASGIApp | None]]
 """Takes a token and whether the client owns this node; returns a proxy, or None if local."""
 
 REQUEST_GRANT: Final[ContextVar[str]] = ContextVar("grant", default="")

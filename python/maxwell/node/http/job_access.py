@@ -6,7 +6,7 @@ import asyncio
 import os
 import socket
 from contextlib import ExitStack, suppress
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from maxwell.config.job_names import grant_id_of
 from maxwell.errors import ConfigError, GrantError, MaxwellError, NodeError
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from maxwell.node.http.exec_slots import Pool
     from maxwell.records.api import models as api
 
-Feature: TypeAlias = Literal["exec", "cp", "file access", "port access"]
+type Feature = Literal["exec", "cp", "file access", "port access"]
 
 START_TIMEOUT_S: Final = 120
 """Maximum wait for a job to be admitted. The boot of a VM does not count."""

@@ -10,7 +10,7 @@ import asyncio
 import re
 from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -44,8 +44,6 @@ _STATUS_RESOURCES: Final = (
 _UNKNOWN_JOB: Final = b'{"code":"MX2002"'
 _CHOICES_MAX: Final = 10
 _ID_PREFIX_LENGTH_MIN: Final = 4
-
-T = TypeVar("T")
 
 
 class JobAliasMiddleware:
@@ -135,7 +133,7 @@ class JobAliasMiddleware:
         found.sort(key=lambda process: (process.submitted_at, process.pid))
         return sorted({process.name for process in active or found[-1:]})
 
-    async def _list(
+    async def _list[T](
         self, scope: Scope, resource: str, query: bytes, kind: type[list[T]]
     ) -> list[T]:
         return msgspec.json.decode(await self._get(scope, resource, query) or b"[]", type=kind)

@@ -35,9 +35,9 @@ class PeerAuthProtocol(HttpToolsProtocol):
         if peer_uid(transport.get_extra_info("socket")) not in (os.getuid(), 0):
             self.app = _refuse
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         is_first = not self.scope
-        is_unusual = is_first and not _is_plain_http_1_1(data)
+        is_unusual = is_first and not _is_plain_http_1_1(bytes(data))
         if not (is_unusual or self.app is _refuse):
             super().data_received(data)
             return
@@ -46,7 +46,7 @@ class PeerAuthProtocol(HttpToolsProtocol):
         protocol.app = self.app
         protocol.connection_made(self.transport)
         self.transport.set_protocol(protocol)
-        protocol.data_received(data)
+        protocol.data_received(bytes(data))
 
 
 def _is_plain_http_1_1(data: bytes) -> bool:

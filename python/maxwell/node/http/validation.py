@@ -9,7 +9,7 @@ from collections import Counter
 from contextlib import ExitStack
 from decimal import Decimal, InvalidOperation
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -65,14 +65,12 @@ FILES_MAX: Final = 4_096
 _BID_PPM_MAX: Final = 2**53
 _BID_REASON_LENGTH_MAX: Final = 500
 
-R = TypeVar("R")
-
 
 class TooLarge(ConfigError):
     """The request body exceeds `BODY_BYTES_MAX`."""
 
 
-async def read_json_body(request: Request, kind: type[R], *, has_tasks: bool = False) -> R:
+async def read_json_body[R](request: Request, kind: type[R], *, has_tasks: bool = False) -> R:
     """Decodes a JSON request body as `kind`. With `has_tasks`, a task list may make it larger.
 
     Raises:
@@ -114,7 +112,7 @@ def _decode_with_rows(body: bytearray) -> Submission:
         raw_rows = decode(tasks.pop("rows"), type=list[msgspec.Raw])
         check_length("tasks", max(map(len, raw_rows), default=0))
         rows = EncodedRows(map(msgspec.json.Decoder(list[str]).decode, raw_rows))
-    except (KeyError, msgspec.DecodeError):
+    except KeyError, msgspec.DecodeError:
         return decode(body, type=Submission)  # Its error says where the fault is.
     submission = decode(encode({**fields, "tasks": tasks}), type=Submission)
     return replace(submission, tasks=submission.tasks and replace(submission.tasks, rows=rows))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from maxwell.records.api.daily_usage import UsageRow
     from maxwell.records.api.models import Process
 
-_Row: TypeAlias = tuple[str, str, object] | None
+type _Row = tuple[str, str, object] | None
 """The home, key and value of a replicated row; None for a row that is not replicated."""
 INCOME_INTERVAL_S: Final = 30.0
 """How long the default account's income may wait for another change to be replicated with."""

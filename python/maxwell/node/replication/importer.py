@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from datetime import datetime
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from maxwell.node.storage.usage import UsageTracker
     from maxwell.records.api.daily_usage import UsageRow
     from maxwell.records.api.models import Process
-
-T = TypeVar("T")
 
 
 class LedgerImporter:
@@ -195,7 +193,7 @@ class LedgerImporter:
         self.apply(home, ours, Replica())
 
 
-def _changes(old: Mapping[str, T], new: Mapping[str, T]) -> Iterator[tuple[str, T | None]]:
+def _changes[T](old: Mapping[str, T], new: Mapping[str, T]) -> Iterator[tuple[str, T | None]]:
     return ((key, new.get(key)) for key in {**old, **new} if old.get(key) != new.get(key))
 
 
@@ -204,7 +202,7 @@ def _submitted_s(replica: Replica, batch: str) -> float | None:
     return None if record is None else record.submitted_s
 
 
-def _by_batch(entries: Mapping[str, msgspec.Raw], kind: type[T]) -> dict[str, dict[int, T]]:
+def _by_batch[T](entries: Mapping[str, msgspec.Raw], kind: type[T]) -> dict[str, dict[int, T]]:
     decoded: dict[str, dict[int, T]] = defaultdict(dict)
     for key, value in entries.items():
         batch, _, index = key.partition("/")

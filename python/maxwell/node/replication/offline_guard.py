@@ -13,7 +13,6 @@ from maxwell.node.rpc.messages import DEFAULT_ACCOUNT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
-    from typing import TypeAlias
 
     from maxwell.config import AssignedJob, ProcessConfig
     from maxwell.engine.auction_engine import AuctionEngine
@@ -24,7 +23,7 @@ if TYPE_CHECKING:
     from maxwell.node.services.accounts import AccountManager
     from maxwell.records.energy_cost_pair import Amount
 
-    _FloorOf: TypeAlias = Callable[[str], Floor | None]
+    type _FloorOf = Callable[[str], Floor | None]
 
 PAUSED_WARNING: Final = (
     "paused until this node reaches the cluster, because another node may have taken over the rest "

@@ -6,8 +6,6 @@ accounts this node has adopted.
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 import msgspec
 
 from maxwell.config.tasks import TaskTemplate
@@ -96,7 +94,7 @@ class Shares(msgspec.Struct, frozen=True, tag="shares"):
     """After `ExtendGrant`, whether the paying account can extend the share further later."""
 
 
-ReservationOperation: TypeAlias = Reserve | ExtendGrant | Settle | ListShares
+ReservationOperation = Reserve | ExtendGrant | Settle | ListShares
 
 
 class BatchJobExit(msgspec.Struct, frozen=True):

@@ -6,7 +6,7 @@ import errno
 import logging
 from collections import deque
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -25,12 +25,11 @@ BACKLOG_BYTES_MAX: Final = 2 * FRAME_BYTES_MAX
 """Maximum unsent backlog; beyond it, the channel closes."""
 _READ_BYTES: Final = 1 << 18
 
-T = TypeVar("T")
 
 _log = logging.getLogger(__name__)
 
 
-class RpcChannel(Generic[T]):
+class RpcChannel[T]:
     """One end of a message channel over a socket pair.
 
     Args:

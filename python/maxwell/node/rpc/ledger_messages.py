@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
 OWN: Final = ""
 
-Rows: TypeAlias = dict[str, bytes]
+type Rows = dict[str, bytes]
 """The encoded rows of one home's ledger. In a set of changes, an empty value is a deletion."""
 
 
@@ -73,7 +73,7 @@ class DropLedger(msgspec.Struct, frozen=True, tag="drop_ledger"):
     home: str
 
 
-LedgerOperation: TypeAlias = (
+LedgerOperation = (
     ListHoldings | SetHolding | ExportLedgers | ConfirmLedgers | ImportLedger | DropLedger
 )
 

@@ -6,7 +6,7 @@ response follows the events that its request caused.
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import msgspec
 
@@ -473,7 +473,7 @@ class SetSubscribed(msgspec.Struct, frozen=True, tag="subscribed"):
     on: bool
 
 
-Operation: TypeAlias = (
+type Operation = (
     ListProcesses
     | ListAttempts
     | GetProcess
@@ -679,7 +679,7 @@ class NodeInfo(msgspec.Struct, frozen=True, tag="node"):
     """Whether it has been told to stop. It lets short tasks end before it shuts down."""
 
 
-Result: TypeAlias = (
+type Result = (
     ErrorResult
     | Done
     | ProcessList
@@ -762,7 +762,7 @@ class DeliverReplies(msgspec.Struct, frozen=True, tag="deliver_replies"):
     """Reports that the engine refuses new calls, and awaits `RepliesDelivered`."""
 
 
-EngineMessage: TypeAlias = (
+type EngineMessage = (
     RpcResponse
     | ProcessChanged
     | LogAppended

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 import msgspec
 
 
@@ -105,6 +103,6 @@ class CloseRewards(msgspec.Struct, frozen=True, tag="close_rewards"):
     pid: int
 
 
-RewardOperation: TypeAlias = (
+type RewardOperation = (
     ListRewards | SetRewardOwner | VerifyResults | PayResults | AdvanceEarnings | CloseRewards
 )

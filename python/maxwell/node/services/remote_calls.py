@@ -199,7 +199,7 @@ class RemoteCallManager:
             row = self._rows.get(part, job)
             job = RemoteCallsRow(payer, row.batch, job=row.job)
             self.finish(part, payer, used and row.used)
-            used = used and CallUsage(*map(sub, astuple(used), astuple(row.used)))
+            used = used and CallUsage(*map(sub, astuple(used), astuple(row.used), strict=True))
         row = self._rows.get(share, job)
         self._close_queue(share)
         if used is not None:
@@ -265,9 +265,11 @@ class RemoteCallManager:
 
     def _charge(self, row: RemoteCallsRow, used: CallUsage) -> RemoteCallsRow:
         """Charges what `used` adds to the calls that are already paid for."""
-        if (used := CallUsage(*map(max, astuple(used), astuple(row.used)))) == row.used:
+        if (
+            used := CallUsage(*map(max, astuple(used), astuple(row.used), strict=True))
+        ) == row.used:
             return row
-        added = CallUsage(*map(sub, astuple(used), astuple(row.used)))
+        added = CallUsage(*map(sub, astuple(used), astuple(row.used), strict=True))
         ledger = self._ledger
         available = max(0, ledger.held(row.payer) - ledger.withheld[row.payer])
         credits = min(added.credits, available) * self._pays_energy(row.payer)

@@ -298,7 +298,7 @@ def _format_time(written_s: int) -> str:
 def _read(path: Path) -> DatabaseVersion:
     try:
         return msgspec.json.decode(path.read_bytes(), type=DatabaseVersion)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return DatabaseVersion()
 
 

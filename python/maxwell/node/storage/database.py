@@ -20,7 +20,7 @@ from contextlib import closing, suppress
 from heapq import merge
 from itertools import groupby
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -58,9 +58,6 @@ _RETRY_HINTS: Final = {
 _PRIMARY_CODE: Final = 0xFF
 """Mask that extracts the primary code from an extended SQLite result code."""
 
-K = TypeVar("K", int, str)
-T = TypeVar("T")
-
 
 def _keep_rows(connection: sqlite3.Connection) -> None:
     """Migrates to a version whose new tables start empty and whose new fields have defaults.
@@ -91,7 +88,7 @@ class CommitStats(msgspec.Struct):
     """Histogram of commit latency in milliseconds, rounded up to a power of two."""
 
 
-class Table(Generic[K, T]):
+class Table[K: (int, str), T]:
     """A key-value table. Values are serialized at commit time, not on assignment.
 
     If `is_binding` is true, changes must be committed before they are acknowledged. Otherwise they
@@ -391,7 +388,7 @@ class Store:
 
     # Tables.
 
-    def table(
+    def table[T](
         self,
         name: str,
         kind: type[T],

@@ -7,7 +7,7 @@ the transaction that corrects it, so no call is corrected twice.
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from maxwell.node.storage.state import GrantRow
     from maxwell.records.model_bill import CallRecord
 
-CallId: TypeAlias = tuple[int, int]
+type CallId = tuple[int, int]
 """When a worker received a call, and the number of its reservation."""
 
 

@@ -47,7 +47,7 @@ class MeterFiles:
         """Opens the usage counters of an earlier daemon boot, or returns None if they are gone."""
         try:
             return Slots.open(self.path(boot))
-        except (KernelError, OSError):
+        except KernelError, OSError:
             return None
 
     def kill_commands(self) -> None:

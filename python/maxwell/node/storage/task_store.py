@@ -9,7 +9,7 @@ import sys
 from array import array
 from bisect import bisect_left
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import asdict, replace
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 
     from maxwell.node.storage.database import Store, Table
 
-_T = TypeVar("_T")
 _SEPARATOR: Final = "/"
 """It cannot be part of a name."""
 
@@ -311,15 +310,15 @@ class _ResultsView(Mapping[int, TaskResult]):
         return (result for _, result in self.items())
 
 
-class _KeyedRows(Mapping[str, _T]):
+class _KeyedRows[T](Mapping[str, T]):
     """A batch's rows by their keys. `indexes` ascend, and `row` takes one of them."""
 
-    def __init__(self, batch: str, indexes: Sequence[int], row: Callable[[int], _T]) -> None:
+    def __init__(self, batch: str, indexes: Sequence[int], row: Callable[[int], T]) -> None:
         self._batch = batch
         self._indexes = indexes
         self._row = row
 
-    def __getitem__(self, key: str) -> _T:
+    def __getitem__(self, key: str) -> T:
         if key.partition(_SEPARATOR)[0] == self._batch:
             position = bisect_left(self._indexes, index := task_index(key))
             if index in self._indexes[position : position + 1]:

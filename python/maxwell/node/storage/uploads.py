@@ -188,7 +188,7 @@ class UploadStore:
             os.link(data, data.with_name(name))
         except FileExistsError:
             pass  # All files in this directory have the same content.
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return data  # The file system rejects this name.
         return data.with_name(name)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from datetime import UTC, date, datetime, timedelta
 from operator import add, neg, sub
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from maxwell.market.grants.token import grant_of
 from maxwell.records.api.daily_usage import (
@@ -45,7 +45,7 @@ _OPEN_TABLE: Final = "usage_open"
 _REFUNDED: Final = frozenset({"energy_uj", "gpu_uj", "paid_credits", "earned_credits"})
 """Counters that recovery may reduce after a power failure; the ledger is authoritative."""
 
-Counters: TypeAlias = tuple[int, ...]
+type Counters = tuple[int, ...]
 """Counter values in the field order of `Used`."""
 _ZERO: Final[Counters] = (0,) * len(COUNTER_NAMES)
 
@@ -108,7 +108,7 @@ class UsageTracker:
         for records, exits in ((lost, 1), (continued, 0)):
             for record in records:
                 account, final = reporting_account(record.account), _final_counters(record, exits)
-                last[account] = tuple(map(add, last.get(account, _ZERO), final))
+                last[account] = tuple(map(add, last.get(account, _ZERO), final, strict=True))
         for account, counters in last.items():
             counted = _ZERO
             if account in before:
@@ -117,7 +117,9 @@ class UsageTracker:
             # Without a meter the final CPU time is unknown, so keep the sampled value.
             deltas = (
                 value if name in _REFUNDED else max(0, value)
-                for name, value in zip(COUNTER_NAMES, map(sub, counters, counted), strict=True)
+                for name, value in zip(
+                    COUNTER_NAMES, map(sub, counters, counted, strict=True), strict=True
+                )
             )
             self._add(account, deltas)
         self.since_start.clear()  # Recovered usage predates this boot.
@@ -139,8 +141,8 @@ class UsageTracker:
             before = self._counted.get(entry.number, _ZERO)
             if counters != before:
                 self._counted[entry.number] = counters
-                step = map(sub, counters, before)
-                deltas[account] = tuple(map(add, deltas.get(account, _ZERO), step))
+                step = map(sub, counters, before, strict=True)
+                deltas[account] = tuple(map(add, deltas.get(account, _ZERO), step, strict=True))
         for account, counters in deltas.items():
             self._add(account, counters)
             self._add_to_active(account, counters)
@@ -153,7 +155,7 @@ class UsageTracker:
         self._roll_over_day()
         before = self._counted.pop(number, _ZERO)
         final = _final_counters(record, exits=0 if continues else 1)
-        self._add(reporting_account(record.account), map(sub, final, before))
+        self._add(reporting_account(record.account), map(sub, final, before, strict=True))
         if before != _ZERO:
             self._add_to_active(reporting_account(record.account), map(neg, before))
 

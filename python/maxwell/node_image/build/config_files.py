@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import tempfile
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from maxwell.errors import ConfigError
 from maxwell.node_image.runtime.boot_files import copy_files
@@ -13,7 +13,7 @@ from maxwell.node_image.runtime.layout import CONFIG_FILE
 
 TEMPLATE: Final = Path(__file__).parents[1] / "rootfs/boot" / CONFIG_FILE
 
-ConfigFiles: TypeAlias = dict[str, bytes]
+type ConfigFiles = dict[str, bytes]
 """The content of each file, by its name on the boot partition."""
 
 

@@ -135,7 +135,7 @@ def _lock(descriptor: int, path: Path, holder: str) -> None:
     whole_file = struct.pack("hhqqi4x", fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
     try:
         fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, whole_file)
-    except (BlockingIOError, PermissionError):
+    except BlockingIOError, PermissionError:
         raise VmError(
             f"cannot write {path}: it is in use by {holder}",
             code="MX2211",

@@ -102,7 +102,7 @@ def _parse_address(text: str) -> str:
     host, _, prefix = text.partition("/")
     try:
         address = ip_interface(f"{_parse_ip(host)}/{prefix}")
-    except (ValueError, ConfigError):
+    except ValueError, ConfigError:
         hint = 'write it like "192.0.2.17/24", or remove the line to use DHCP'
         message = f"expected an IP address and a prefix length, found {text[:64]!r}"
         raise ConfigError(message, hint=hint) from None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final, Literal, NamedTuple, Self, TypeVar
+from typing import Final, Literal, NamedTuple, Self
 
 import msgspec
 
@@ -16,7 +16,6 @@ CONFIG_FILE: Final = "maxwell.toml"
 RECORD_BYTES_MAX: Final = 8 << 20
 """Twice the size limit of the configuration file, from which the largest record is derived."""
 
-Record = TypeVar("Record")
 SchedulerChoice = Literal["auto", "kernel", "freezer"]
 
 
@@ -162,11 +161,11 @@ class Failure(msgspec.Struct, frozen=True):
         return cls(tuple(Problem(e.code, encodable(e.message), e.hint or "") for e in errors))
 
 
-def read_record(path: Path, kind: type[Record]) -> Record | None:
+def read_record[Record](path: Path, kind: type[Record]) -> Record | None:
     """Returns the record in a JSON file, or None if the file is missing or invalid."""
     try:
         return msgspec.json.decode(read_file(path, RECORD_BYTES_MAX), type=kind)
-    except (OSError, ValueError, msgspec.MsgspecError):
+    except OSError, ValueError, msgspec.MsgspecError:
         return None
 
 

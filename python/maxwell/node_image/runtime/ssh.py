@@ -54,7 +54,7 @@ def parse_public_key(line: str) -> str:
     try:
         encoded = base64.b64encode(base64.b64decode(data, validate=True)).decode()
         key = serialization.load_ssh_public_key(f"{kind} {encoded}".encode())
-    except (ValueError, NotImplementedError, UnsupportedAlgorithm):
+    except ValueError, NotImplementedError, UnsupportedAlgorithm:
         raise ConfigError("the key is truncated or damaged", hint=_HINT) from None
     if isinstance(key, RSAPublicKey) and key.key_size < RSA_BITS_MIN:
         message = f"an RSA key needs at least {RSA_BITS_MIN:,} bits"

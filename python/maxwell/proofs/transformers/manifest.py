@@ -57,7 +57,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     def __post_init__(self) -> None:
         try:
             scale = self.scale
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             scale = math.nan
         if not sys.float_info.min <= scale < math.inf:
             raise ValueError("`output_scale` must be a positive hexadecimal float")

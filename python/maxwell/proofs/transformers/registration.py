@@ -307,7 +307,7 @@ def _fingerprint(source: str) -> str | None:
                 info = path.stat()
                 times = (info.st_mtime_ns, info.st_ctime_ns)
                 entries.append((str(path), info.st_ino, info.st_size, *times))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return hashlib.sha256(ascii(entries).encode()).hexdigest()
 

@@ -160,7 +160,7 @@ def _load(data: bytes) -> tuple[dict[str, int], list[int]]:
     try:
         compiled = tokenizers.Tokenizer.from_str(data.decode()).compile()
         return compiled.get_vocab(), list(compiled.encode("").ids)
-    except (KeyboardInterrupt, SystemExit):
+    except KeyboardInterrupt, SystemExit:
         raise
     except BaseException as error:  # a Rust panic is not an `Exception`
         raise corrupt(f"the tokenizer is invalid: {quote(str(error))}") from error

@@ -65,7 +65,7 @@ class CallLogDecoder:
                 continue
             try:
                 pid, call = _step_decoder.decode(content)
-            except (msgspec.DecodeError, UnicodeDecodeError):
+            except msgspec.DecodeError, UnicodeDecodeError:
                 yield CallGap("the call log is damaged")
             else:
                 yield from self._merger.add(pid, call)

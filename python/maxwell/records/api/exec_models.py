@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final, Literal, TypeAlias
+from typing import Annotated, Final, Literal
 
 import msgspec
 
@@ -13,7 +13,7 @@ HEARTBEAT_S: Final = 5.0
 EXIT_TIMEOUT: Final = 124
 PID_MAX: Final = (1 << 31) - 1
 
-_Cells: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=0xFFFF)]
+type _Cells = Annotated[int, msgspec.Meta(ge=1, le=0xFFFF)]
 
 
 class ExecRequest(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):

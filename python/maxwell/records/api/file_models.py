@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Literal, TypeAlias
+from typing import Literal
 
 import msgspec
 
 from maxwell.records.api.models import Error
 
-FileKind: TypeAlias = Literal["file", "directory", "symlink", "other"]
+type FileKind = Literal["file", "directory", "symlink", "other"]
 
 
 class FileEntry(msgspec.Struct, kw_only=True, frozen=True):

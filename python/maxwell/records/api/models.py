@@ -6,7 +6,7 @@ the unit in the field name; user-supplied quantities are strings such as `"5 J"`
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import msgspec
 from msgspec.structs import force_setattr, replace
@@ -861,7 +861,7 @@ class Sample(msgspec.Struct, kw_only=True, frozen=True):
     """Total power of all nodes that are up; set only in a cluster."""
 
 
-What: TypeAlias = Literal["submitted", "started", "ended", "restarted", "paused", "resumed"]
+type What = Literal["submitted", "started", "ended", "restarted", "paused", "resumed"]
 """The kinds of process lifecycle event."""
 
 

@@ -36,7 +36,7 @@ def describe_sandbox(label: str, owner: str) -> str:
     """
     try:
         metadata = msgspec.json.decode(label, type=_Label).metadata
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         metadata = {}
     title = f"sandbox of {owner}" if owner else "sandbox"
     return " ".join([title, *(f"{key}={value}" for key, value in metadata.items())])

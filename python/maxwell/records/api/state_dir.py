@@ -217,5 +217,5 @@ def read_connection_info(directory: Path) -> ConnectionInfo | None:
     """Reads a state directory's connection file; returns None if missing or invalid."""
     try:
         return msgspec.json.decode((directory / CONNECTION_FILE).read_bytes(), type=ConnectionInfo)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None

@@ -12,7 +12,7 @@ import sys
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, cast
+from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from maxwell.errors import ConfigError, MaxwellError, choices_hint
 from maxwell.runtimes.command.cgroups import KILL_TIMEOUT_S, METERS, Cgroup
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from maxwell.runtimes.command.supervisor_protocol import Message
 
-Streams: TypeAlias = "tuple[int | IO[Any] | None, int | IO[Any] | None, int | IO[Any] | None]"
+type Streams = tuple[int | IO[Any] | None, int | IO[Any] | None, int | IO[Any] | None]
 """Standard input, output and error, as `subprocess.Popen` takes them."""
 PROCESSES_MAX: Final = 4_096
 """Maximum concurrent processes per command, to contain fork bombs."""

@@ -11,12 +11,11 @@ import stat
 import time
 from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 
-_T = TypeVar("_T")
 SETTLED_NS: Final = 1_000_000_000
 """The resolution of the coarsest timestamps, within which a second change would not show."""
 _FILES_CACHED: Final = 4_096
@@ -46,7 +45,7 @@ def read_text(path: Path, bytes_max: int = _TEXT_BYTES_MAX) -> str:
         with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY), "rb") as file:
             is_regular = stat.S_ISREG(os.fstat(file.fileno()).st_mode)
             data = file.read(bytes_max) if is_regular else b""
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
     return data.decode("utf-8-sig", errors="replace")
 
@@ -55,16 +54,16 @@ def file_state(path: str | Path) -> tuple[int, ...]:
     """Returns what changes with a file, or with a directory's entries. The time of that is last."""
     try:
         status = os.stat(path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return (0,)
     return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
 
 
-def cached_per_file(parse: Callable[[Path], _T]) -> Callable[[Path], _T]:
+def cached_per_file[T](parse: Callable[[Path], T]) -> Callable[[Path], T]:
     """Parses a file again only after it has changed. The engine searches them before each job."""
 
     @lru_cache(maxsize=_FILES_CACHED)
-    def parse_once(path: Path, _state: tuple[int, ...]) -> _T:
+    def parse_once(path: Path, _state: tuple[int, ...]) -> T:
         return parse(path)
 
     return lambda path: parse_once(path, file_state(path))

@@ -90,7 +90,7 @@ class Inbound:
                 continue
             try:
                 self._open(_accept(descriptor), service)
-            except (BlockingIOError, ConnectionError):
+            except BlockingIOError, ConnectionError:
                 pass
             except OSError:  # Without free descriptors, the listener stays readable.
                 self._retry_at_s = time.monotonic() + _RETRY_S

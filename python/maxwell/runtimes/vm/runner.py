@@ -123,7 +123,7 @@ class Runner:
                 with raw_terminal() if self._command.has_terminal else nullcontext():
                     result = self._serve()
                 return self._finish(result)
-            except (MaxwellError, _SignalledError):
+            except MaxwellError, _SignalledError:
                 self._report_missing()
                 raise
             finally:

@@ -25,7 +25,7 @@ def provers() -> list[int]:
         try:
             parent = (entry / "stat").read_text().rpartition(")")[2].split()[1]
             words = (entry / "cmdline").read_bytes().split(b"\0")
-        except (OSError, IndexError):
+        except OSError, IndexError:
             continue
         if parent == str(os.getpid()) and b"maxwell.engine.inference.prover_main" in words:
             found.append(int(entry.name))

@@ -88,7 +88,6 @@ class Client:
         await self.publish(subject, payload, inbox, headers)
         future = self._responses[inbox] = self._loop.create_future()
         try:
-            # Like nats-py's, this call can swallow a cancellation in Python 3.11.
             message = await asyncio.wait_for(future, timeout)
         except TimeoutError:
             raise errors.TimeoutError from None

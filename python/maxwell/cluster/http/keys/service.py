@@ -10,7 +10,7 @@ import asyncio
 from base64 import b64decode, b64encode
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -46,7 +46,6 @@ _POLL_S: Final = 0.5
 _ISSUE_PATH: Final = "/v1/cluster/model-keys"
 _CALL_PATH: Final = "/v1/cluster/model-keys/calls"
 
-T = TypeVar("T")
 _STORE_TIMEOUT_S: Final = 2.0
 
 
@@ -122,7 +121,7 @@ class ClusterKeys:
     def _has_lease(self) -> bool:
         return self._member.reconciler.has_lease(self._member.now_ms())
 
-    async def _at_holder(
+    async def _at_holder[T](
         self, terms: KeyTerms, use: Callable[[str], Awaitable[T]], wait_s: float
     ) -> T:
         """Calls `use` with the node that holds a grant, and again while the grant moves.
@@ -207,7 +206,7 @@ class ClusterKeys:
         route = await self._route_to(key, self.open(key), self._member.name)
         return Response(self._encode((self._tunnels.offer(route.link, peer), route.gateway_key)))
 
-    async def _ask(self, node: str, path: str, message: object, kind: type[T]) -> T:
+    async def _ask[T](self, node: str, path: str, message: object, kind: type[T]) -> T:
         check_not_outdated(self._member.reconciler.membership.ring, node)
         response = await self._member.relay.request(
             node, "POST", path, self._encode(message), timeout_s=REQUEST_TIMEOUT_S
@@ -217,7 +216,7 @@ class ClusterKeys:
     def _encode(self, message: object) -> bytes:
         return self._member.env.encrypt_message(msgspec.msgpack.encode(message))
 
-    def _decode(self, data: bytes, kind: type[T]) -> T:
+    def _decode[T](self, data: bytes, kind: type[T]) -> T:
         return msgspec.msgpack.decode(self._member.env.decrypt_message(data), type=kind)
 
 

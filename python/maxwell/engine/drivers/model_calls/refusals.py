@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from maxwell.engine.core.job_funds import SHUTDOWN_DIVISOR
 from maxwell.gateway.engine.funds.insufficient_funds_message import is_open_ended, refusal_text
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from maxwell.records.exit_causes import Cause
     from maxwell.records.model_bill import CallStep
 
-Mode: TypeAlias = Literal["command", "fleet", "node"]
+type Mode = Literal["command", "fleet", "node"]
 """How the process was started. Hints use this to choose between flags and fleet file keys."""
 
 

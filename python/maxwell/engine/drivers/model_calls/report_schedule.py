@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 
@@ -39,7 +39,7 @@ class Outstanding(Struct, frozen=True):
     due_ns: int
 
 
-State: TypeAlias = Idle | Scheduled | Outstanding
+type State = Idle | Scheduled | Outstanding
 
 
 class ReportSchedule:

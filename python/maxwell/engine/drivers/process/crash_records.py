@@ -93,7 +93,7 @@ def _read_records(
         try:
             first, *lines = path.read_bytes().split(b"\n")
             header = msgspec.json.decode(first, type=_Header)
-        except (OSError, msgspec.MsgspecError):
+        except OSError, msgspec.MsgspecError:
             continue  # The daemon crashed while it wrote the header, so the command never started.
         readings = [int(n) for n in lines if n.isdigit() and len(n) <= _READING_DIGITS_MAX]
         yield path, header, _cgroup_of(header), max(readings, default=0)

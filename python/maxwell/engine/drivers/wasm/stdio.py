@@ -219,6 +219,6 @@ def _writer(stream: TextIO | None) -> Callable[[bytes], object]:
     stream.flush()
     try:
         descriptor = stream.fileno()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return stream.buffer.write
     return partial(fdio.write_all, descriptor)

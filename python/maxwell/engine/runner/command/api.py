@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, Final, Literal, TypeAlias
+from typing import IO, TYPE_CHECKING, Any, Final, Literal
 
 from maxwell.config.job_options import options_of
 from maxwell.config.job_rules import conflicts, process_table
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from maxwell.records.run_metrics import ProcessRecord
     from maxwell.views.report import Report
 
-Stream: TypeAlias = "int | IO[Any] | None"
+type Stream = int | IO[Any] | None
 """A `subprocess` stream: None, a descriptor, a file, `PIPE`, `DEVNULL` or `STDOUT`."""
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta
@@ -33,11 +33,11 @@ _STATUSES: Final = {
     "inference_failed": 500,
 }
 
-Json: TypeAlias = dict[str, object]
-Operation: TypeAlias = Generator[None, None, Json]
+type Json = dict[str, object]
+type Operation = Generator[None, None, Json]
 """Produces a response body. It yields while it waits, and is resumed by the event loop."""
-Probability: TypeAlias = Annotated[float, Meta(ge=0, le=1)]
-OrderNumber: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 31)]
+type Probability = Annotated[float, Meta(ge=0, le=1)]
+type OrderNumber = Annotated[int, Meta(ge=0, lt=1 << 31)]
 
 
 class ApiError(Exception):

@@ -32,7 +32,7 @@ class GuestResults:
         self._engine = engine
         self._predictions = predictions
         self._withdrawals = withdrawals
-        self._datagrams: dict[ProcessEntry, list[Generator[None, None, None]]] = {}
+        self._datagrams: dict[ProcessEntry, list[Generator[None]]] = {}
 
     def report(self, entry: ProcessEntry, request: ReportResults) -> Operation:
         """Submits results in order, and responds with the score of each prediction."""
@@ -91,7 +91,7 @@ class GuestResults:
             self._reject(entry, "too many predictions wait for their stakes")
             return
 
-        def submit() -> Generator[None, None, None]:
+        def submit() -> Generator[None]:
             while not entry.is_scheduled and entry in self._datagrams:
                 yield
             yield from self._submit(entry, line)
@@ -111,6 +111,6 @@ class GuestResults:
                 self._withdrawals.cancel(entry)
 
 
-def _advance(operation: Generator[None, None, None]) -> bool:
+def _advance(operation: Generator[None]) -> bool:
     """Resumes an operation; returns whether it is still waiting."""
     return next(operation, False) is None

@@ -36,9 +36,7 @@ class Withdrawals:
         self._ledger = engine.economy.ledger
         self._pending: dict[int, deque[_Debit]] = {}
 
-    def withdraw(
-        self, entry: ProcessEntry, credits: int, purpose: str
-    ) -> Generator[None, None, None]:
+    def withdraw(self, entry: ProcessEntry, credits: int, purpose: str) -> Generator[None]:
         """Debits a command's balance, leaving its reserve for shutdown.
 
         The caller must pass the credits to `Ledger.hold_request` before it yields again. If the

@@ -220,7 +220,7 @@ def _settings_files(
             if not os.access(path, os.F_OK):  # This is several times as fast as an exception.
                 continue
             status = os.stat(path)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         identity = status.st_dev, status.st_ino
         if stat.S_IFMT(status.st_mode) in {stat.S_IFREG, stat.S_IFIFO} and identity not in seen:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal
 
 from msgspec import UNSET, Struct, UnsetType
 
@@ -16,7 +16,7 @@ from maxwell.records.energy_cost_pair import Amount
 if TYPE_CHECKING:
     from maxwell.gateway.shared.billing_ipc import Denial
 
-    Verdict: TypeAlias = "Grant | Wait | Denial | Ask"
+    type Verdict = Grant | Wait | Denial | Ask
 
 PayerState = Literal[
     "unasked", "ask_again", "crowded", "asked", "deciding", "beyond_lease", "denied"

@@ -14,7 +14,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from heapq import heappop, heappush
 from itertools import count
-from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell._native import Auction
 from maxwell.units import NS_PER_S
@@ -30,8 +30,6 @@ _OWED_WINS_MAX: Final = 2 * CALL_WINS
 """The most that a bidder owes for turns that it did not win, besides two of its calls."""
 _UNSERVED_NS: Final = 120 * NS_PER_S
 """After this long without a turn, a bidder may save a cache whatever it owes."""
-
-T = TypeVar("T")
 
 
 class AuctionTerms(NamedTuple):
@@ -50,13 +48,13 @@ class Offer(NamedTuple):
     quality_ppm: int
 
 
-class _Entry(NamedTuple, Generic[T]):
+class _Entry[T](NamedTuple):
     nodes: list[_Node[T]]
     """From the root's child to the leaf."""
     offer: Offer
 
 
-class _Node(Generic[T]):
+class _Node[T]:
     def __init__(self, parent: _Node[T] | None, key: Hashable) -> None:
         self.parent: Final = parent
         self.key: Final = key
@@ -79,14 +77,14 @@ class _Node(Generic[T]):
         self.served_ns = -_UNSERVED_NS
 
 
-class Turn(NamedTuple, Generic[T]):
+class Turn[T](NamedTuple):
     """The call that goes next, and the price at which it won."""
 
     call: T
     price_ppm: int
 
 
-class BidderTree(Generic[T]):
+class BidderTree[T]:
     """The calls that bid for one limit. Each operation makes O(log n) comparisons, amortised.
 
     Args:

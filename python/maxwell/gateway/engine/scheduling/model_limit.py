@@ -116,7 +116,9 @@ class ModelLimit:
     def _typical(self, now_ns: int) -> Units:
         """Returns the size of the oldest waiting call, unless the last one sent was smaller."""
         oldest = self.units(next(iter(self.queue.calls)), now_ns)
-        requests, tokens, input_tokens, output_tokens = map(min, oldest, self.room.latest_units)
+        requests, tokens, input_tokens, output_tokens = map(
+            min, oldest, self.room.latest_units, strict=True
+        )
         return requests, tokens, input_tokens, output_tokens
 
     def _size(self, call: QueuedCall, now_ns: int) -> tuple[str, int | None]:

@@ -184,7 +184,7 @@ class ProviderLimit:
         self.breaker.on_sent(now_ns)
         if not self._samples or now_ns - self._samples[-1][0] >= _SAMPLE_NS:
             self._samples.append((now_ns, self._accepted))
-        self._accepted = list(map(add, self._accepted, units))
+        self._accepted = list(map(add, self._accepted, units, strict=True))
         sent.coming_output = self._coming_output = self._coming_output + units[OUTPUT_TOKENS]
         for name, limit in self._reported.items():
             size = units[limit.dimension]
@@ -272,7 +272,7 @@ class ProviderLimit:
                 pace.on_accepted(sent.units[dimension], now_ns)
 
     def _refund(self, sent: Sent, answer: Answer) -> None:
-        self._accepted = list(map(sub, self._accepted, sent.units))
+        self._accepted = list(map(sub, self._accepted, sent.units, strict=True))
         for name in sent.marks:
             limit = self._reported[name]
             if sent.number > limit.observed and sent.units[limit.dimension] <= limit.limit:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol
 
 from maxwell.gateway.shared.billing_ipc import Load
 
@@ -64,9 +64,6 @@ class _Worker(Protocol):
     def load(self) -> WorkerLoad: ...
 
 
-_W = TypeVar("_W", bound=_Worker)
-
-
 class WorkerScaling:
     """Spreads new jobs over the workers, adds one when all are full, and retires spare ones.
 
@@ -85,11 +82,11 @@ class WorkerScaling:
             return False
         return all(w.load.is_saturated(now) or w.load.job_count >= JOBS_PER_WORKER for w in workers)
 
-    def place(self, workers: Sequence[_W], now: float) -> _W:
+    def place[W: _Worker](self, workers: Sequence[W], now: float) -> W:
         """Returns the worker for a job: the one with the fewest jobs, unless it is saturated."""
         return min(workers, key=lambda w: (w.load.is_saturated(now), w.load.job_count))
 
-    def spare(self, workers: Sequence[_W], now: float) -> _W | None:
+    def spare[W: _Worker](self, workers: Sequence[W], now: float) -> W | None:
         """Returns a worker to retire after a load report, but never the first."""
         percent = sum(worker.load.at(now).busy_percent for worker in workers)
         if len(workers) == 1 or percent > _SPARE_PERCENT * (len(workers) - 1):

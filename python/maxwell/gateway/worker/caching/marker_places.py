@@ -120,5 +120,5 @@ def _message(request: ModelRequest, index: int) -> Json:
         return as_object(request.body["messages"][index])
     try:
         return as_object(request.history.message(index))
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return {}

@@ -176,7 +176,7 @@ async def _stream(client: ClientStream, start: bytes, rest: AsyncIterator[bytes]
             if client.connection.transport is None:
                 break
             client.send(chunk)
-    except (ProviderError, TimeoutError, ConnectionError):
+    except ProviderError, TimeoutError, ConnectionError:
         client.abort()
 
 

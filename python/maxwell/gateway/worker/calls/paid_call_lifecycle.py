@@ -566,7 +566,7 @@ class PaidCall:
             if self._has_stopped(error):
                 await self._settle_broken(reader.state)
             await self._break_stream(client)
-        except (TooLong, Refusal):
+        except TooLong, Refusal:
             self._note_cut(reader.state)
             await self._break_stream(client)
         except asyncio.CancelledError:  # The job has ended.
@@ -663,7 +663,7 @@ class PaidCall:
                     await client.write(self._upstream.redactor.body(chunk))
                     if is_disconnected(self._request):
                         break
-        except (ProviderError, TimeoutError):
+        except ProviderError, TimeoutError:
             client.abort()
         await client.close()
         return client.response

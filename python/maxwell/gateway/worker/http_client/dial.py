@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from base64 import b64encode
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 import aiohappyeyeballs
 
@@ -28,7 +28,7 @@ _SOCKS_SCHEMES: Final = ("socks4", "socks4a", "socks5", "socks5h")
 _SOCKS_PORT: Final = 1_080
 _PROBE_S: Final = 60
 """The interval of TCP keep-alive probes. NAT gateways forget a flow after a few silent minutes."""
-_Lookup: TypeAlias = asyncio.Future[list[Any]]
+type _Lookup = asyncio.Future[list[Any]]
 
 
 def check_url(url: URL, what: str) -> None:

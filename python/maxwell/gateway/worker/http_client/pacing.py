@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from maxwell._native import SocketReader, StreamRounds
 
@@ -14,7 +14,7 @@ _STREAMS_MIN: Final = 8
 """Fewer streams are read as soon as they have data."""
 _PERIOD_S: Final = 0.023
 """How often more streams are read. A chunk may be delayed by 25 ms."""
-_Deliver: TypeAlias = "Callable[[bytes | None, bool], None]"
+type _Deliver = Callable[[bytes | None, bool], None]
 
 
 class StreamPoller:

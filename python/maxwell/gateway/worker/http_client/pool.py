@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import time
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.gateway.worker.http_client.connection import ProviderConnection
 from maxwell.gateway.worker.http_client.dial import Dialer, basic_credentials, check_url, is_socks
@@ -33,7 +33,7 @@ _TARGETS_MAX: Final = 128
 _STATED_TIMEOUT: Final = re.compile(r"timeout=(\d{1,6})")
 _IDEMPOTENT: Final = frozenset({"GET", "HEAD", "DELETE"})
 
-_Origin: TypeAlias = "tuple[str, str | None, int | None, URL | None]"
+type _Origin = tuple[str, str | None, int | None, URL | None]
 """A provider's scheme, host and port, and the proxy."""
 
 

@@ -5,11 +5,11 @@ A holder comes to own these, so no field is read whose structure a model or a cl
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 from maxwell.gateway.worker.parsing.json_values import Json, as_object, as_objects, as_text, decode
 
-Created: TypeAlias = dict[str, Literal["reply", "temporary", "lasting"]]
+type Created = dict[str, Literal["reply", "temporary", "lasting"]]
 """The kind of each ID. A reply and its items are stored only if the request asks for that."""
 
 _PARTS: Final = (

@@ -68,7 +68,7 @@ class Owners:
             return Found([], is_complete=True)
         try:
             return msgspec.msgpack.decode(await self._ask_node(FIND_PATH, list(ids)), type=Found)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return Found([], is_complete=False)
 
     async def share(self, records: list[Record]) -> None:

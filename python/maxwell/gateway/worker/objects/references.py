@@ -121,7 +121,7 @@ def _read_body(data: bytes) -> References:
     check_complexity(data)
     try:
         body = _fields(as_object(json.loads(data, object_pairs_hook=_decode_object)))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise Refusal("request", "the request is not a JSON object") from None
     found = References(is_stateless=body.get("store") is False)
     found.echoed.add(as_text(body.get("requestid")))  # vLLM makes it the response's ID.

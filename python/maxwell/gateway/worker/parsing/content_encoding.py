@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import zlib
+from compression import zstd
 from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.shared.error_responses import Refusal
-from maxwell.util.zstd import zstd
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -5,12 +5,12 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
-Json: TypeAlias = dict[str, Any]
-FieldPath: TypeAlias = tuple[str | int, ...]
+type Json = dict[str, Any]
+type FieldPath = tuple[str | int, ...]
 """The keys and indexes that lead to a value."""
 
 TOKENS_MAX: Final = 10**12
@@ -41,7 +41,7 @@ def decode(data: bytes) -> object:
         return None
     try:
         return msgspec.json.decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
 
 

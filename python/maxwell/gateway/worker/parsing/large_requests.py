@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -35,8 +35,6 @@ _BYTES_PER_COMPLEXITY: Final = 16
 """The approximate size of decoded values, in addition to their text."""
 _REFERENCES_MAX: Final = 10_000
 """Further references to stored input count at their assumed size."""
-
-_Result = TypeVar("_Result")
 
 
 def request_object(data: bytes) -> Json:
@@ -85,19 +83,23 @@ async def parse_body(
     return cache.parse(api, data, model, history)
 
 
-async def with_body(request: ModelRequest, work: Callable[[ModelRequest], _Result]) -> _Result:
+async def with_body[Result](
+    request: ModelRequest, work: Callable[[ModelRequest], Result]
+) -> Result:
     """Calls `work` with a request whose `body` is complete; see `offload` for its restrictions."""
     if request.history is None:
         return await with_history(request, work)
 
-    def decode_and_work() -> _Result:
+    def decode_and_work() -> Result:
         body = msgspec.json.decode(msgspec.json.encode(request.body))
         return work(replace(request, body=body, history=None))
 
     return await offload(decode_and_work) if request.history.is_large else decode_and_work()
 
 
-async def with_history(request: ModelRequest, work: Callable[[ModelRequest], _Result]) -> _Result:
+async def with_history[Result](
+    request: ModelRequest, work: Callable[[ModelRequest], Result]
+) -> Result:
     """Like `with_body`, but faster, because the messages may be encoded in `history`."""
     if not request.packed:
         return work(request)

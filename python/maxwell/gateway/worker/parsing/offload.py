@@ -13,7 +13,7 @@ import os
 import pickle
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Final, NoReturn
 
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.parsing.json_values import complexity, is_too_complex
@@ -29,7 +29,6 @@ INLINE_COMPLEXITY_MAX: Final = 100_000
 CHILDREN_MAX: Final = 4
 _NICENESS: Final = 10
 
-_Result = TypeVar("_Result")
 _children: Final = ThreadPoolExecutor(CHILDREN_MAX)
 """Each thread waits for one child. A job uses one at a time, so jobs take turns."""
 
@@ -47,12 +46,12 @@ def complexity_if_small(data: bytes) -> int | None:
     return found if found <= INLINE_COMPLEXITY_MAX else None
 
 
-async def offload_if_large(data: bytes, work: Callable[[], _Result]) -> _Result:
+async def offload_if_large[Result](data: bytes, work: Callable[[], Result]) -> Result:
     """Calls `work`, through `offload` if `data` is large."""
     return await offload(work) if is_large(data) else work()
 
 
-async def offload(work: Callable[[], _Result]) -> _Result:
+async def offload[Result](work: Callable[[], Result]) -> Result:
     """Calls `work` in a child process, and returns its result or raises its exception.
 
     The result must be picklable and have few objects. `work` must not do I/O or take locks.
@@ -69,7 +68,7 @@ async def offload(work: Callable[[], _Result]) -> _Result:
             job.pool.offloading_jobs -= 1
 
 
-def _call_in_child(work: Callable[[], _Result]) -> _Result:
+def _call_in_child[Result](work: Callable[[], Result]) -> Result:
     try:
         pid, pipe = _fork(work)
     except OSError:
@@ -77,7 +76,7 @@ def _call_in_child(work: Callable[[], _Result]) -> _Result:
     try:
         with open(pipe, "rb") as stream:
             result, error = pickle.load(stream)  # noqa: S301 - written by this program
-    except (EOFError, pickle.UnpicklingError):
+    except EOFError, pickle.UnpicklingError:
         raise Refusal("unreachable", "the process that parsed a large body was killed") from None
     finally:
         with suppress(ChildProcessError):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from itertools import islice
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.worker.parsing import aws_event_stream
 from maxwell.gateway.worker.parsing.json_values import Json, as_object
@@ -106,7 +106,7 @@ class MessageSplitter:
         return bytes(self._buffer)
 
 
-Splitter: TypeAlias = EventSplitter | MessageSplitter
+type Splitter = EventSplitter | MessageSplitter
 
 
 def splitter_for(content_type: str) -> Splitter:

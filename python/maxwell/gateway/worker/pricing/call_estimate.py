@@ -195,7 +195,9 @@ class CallEstimate:
         # The reservation may cover a longer reply than the model's usual maximum.
         excess = bound.allowance(max(0, tokens - bound.longest))
         used = bound.amount(tokens, searches) + excess if priced is None else priced.used
-        return Amount(*map(min, astuple(used), astuple(self._bound.amount(self._limit))))
+        return Amount(
+            *map(min, astuple(used), astuple(self._bound.amount(self._limit)), strict=True)
+        )
 
     def _price_reported_input(
         self, state: StreamState, record: CallRecord, output_tokens: int

@@ -7,7 +7,7 @@ from copy import copy
 from decimal import Decimal
 from functools import partial
 from math import prod
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 from genai_prices import Usage
@@ -62,7 +62,7 @@ _TEXT_RATES: Final = frozenset(
 )
 """With no other counts and rates than these, a cost is the sum of four products."""
 
-_Kinds: TypeAlias = tuple[tuple[str, ...], tuple[str, ...]]
+type _Kinds = tuple[tuple[str, ...], tuple[str, ...]]
 
 
 class _Resolved(msgspec.Struct):

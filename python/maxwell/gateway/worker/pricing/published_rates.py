@@ -209,7 +209,7 @@ def read_usage(provider: str, flavor: str, response: Mapping[str, object]) -> di
             found = get_snapshot().find_provider(None, provider, None)
             _, usage = found.extract_usage(response, api_flavor=flavor)
             counts = {key: value for key, value in vars(usage).items() if isinstance(value, int)}
-    except (ValueError, TypeError, LookupError, ArithmeticError):
+    except ValueError, TypeError, LookupError, ArithmeticError:
         return None
     if "input_tokens" not in counts:
         return None

@@ -403,7 +403,7 @@ class Upstream:
                 )
                 with closing(await sending) as response:
                     data = await read_response(response)
-        except (ProviderError, TimeoutError, Refusal):
+        except ProviderError, TimeoutError, Refusal:
             return 0, {}
         return response.status, {} if is_large(data) else as_object(decode(data))
 
@@ -415,7 +415,7 @@ class Upstream:
             async with asyncio.timeout(_COUNT_TIMEOUT_S):
                 with closing(await self.send(request, path, body, is_extra=True)) as response:
                     data = await read_response(response)
-        except (ProviderError, TimeoutError, Refusal):
+        except ProviderError, TimeoutError, Refusal:
             return None
         # A 404 may only mean that this request names an unknown model or file.
         is_absent = response.status in {404, 405, 501} and not re.search(

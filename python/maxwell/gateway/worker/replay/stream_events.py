@@ -204,8 +204,10 @@ def gemini_events(reply: Json) -> Iterator[Json]:
     *earlier, last = zip_longest(*map(_candidate_parts, candidates), fillvalue=list["Json"]())
     unfinished = [_only(candidate, "index", "content") for candidate in candidates]
     for parts in earlier:
-        yield _scalars(reply) | {"candidates": list(map(_with_parts, unfinished, parts))}
-    yield reply | {"candidates": list(map(_with_parts, candidates, last))}
+        yield _scalars(reply) | {
+            "candidates": list(map(_with_parts, unfinished, parts, strict=True))
+        }
+    yield reply | {"candidates": list(map(_with_parts, candidates, last, strict=True))}
 
 
 def _candidate_parts(candidate: Json) -> list[list[Json]]:

@@ -6,7 +6,7 @@ import asyncio
 import mmap
 import socket
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.gateway.worker.serving.job_limits import is_disconnected, release_request
 from maxwell.gateway.worker.serving.request_parser import Request, RequestParser
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.serving.client_response import ClientResponse
     from maxwell.gateway.worker.serving.connections import ConnectionGroup
 
-Handler: TypeAlias = "Callable[[Request], Awaitable[ClientResponse]]"
+type Handler = Callable[[Request], Awaitable[ClientResponse]]
 
 READ_BYTES: Final = 1 << 19
 """One read takes a history of 100,000 tokens. Reading pauses while this much is unread."""

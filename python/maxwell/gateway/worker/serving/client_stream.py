@@ -90,5 +90,5 @@ class ClientStream:
         try:
             async with asyncio.timeout(CLIENT_WRITE_TIMEOUT_S) if may_block else nullcontext():
                 await step
-        except (ConnectionError, TimeoutError):
+        except ConnectionError, TimeoutError:
             self.abort()

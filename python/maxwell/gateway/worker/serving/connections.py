@@ -174,7 +174,7 @@ class ConnectionGroup:
                 return
             try:
                 client, _ = self._listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError:  # Out of descriptors or memory.
                 self._retry_later()

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import base64
 from enum import IntEnum
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple
 
 NESTING_MAX: Final = 24
 TEXT_BYTES_MAX: Final = 64 << 10
@@ -21,7 +21,6 @@ _DEFAULT_SYMBOLS: Final = (
     "query",
 )  # fmt: skip
 _FIRST_SYMBOL: Final = 1024
-_T = TypeVar("_T", int, bytes)
 
 
 class TooComplexError(Exception):
@@ -70,7 +69,7 @@ class Closure(NamedTuple):
     body: Expression
 
 
-Expression: TypeAlias = "tuple[Term | Unary | Binary | Closure, ...]"
+type Expression = tuple[Term | Unary | Binary | Closure, ...]
 """Operands and operators in postfix order."""
 
 
@@ -134,14 +133,14 @@ class _Message:
                 raise ValueError("invalid field")
             self.fields.setdefault(tag >> 3, []).append(value)
 
-    def repeated(self, field: int, type_: type[_T]) -> list[_T]:
+    def repeated[T: (int, bytes)](self, field: int, type_: type[T]) -> list[T]:
         values = self.fields.get(field, ())
         typed = [value for value in values if isinstance(value, type_)]
         if len(typed) != len(values):
             raise ValueError("wrong wire type")
         return typed
 
-    def single(self, field: int, type_: type[_T]) -> _T:
+    def single[T: (int, bytes)](self, field: int, type_: type[T]) -> T:
         (value,) = self.repeated(field, type_) or [type_()]
         return value
 

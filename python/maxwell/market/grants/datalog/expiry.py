@@ -11,7 +11,7 @@ Biscuit has no date arithmetic, so a result can change only at a date that occur
 from __future__ import annotations
 
 import operator
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.market.grants.datalog.complexity_limits import term_size
 from maxwell.market.grants.datalog.decode import (
@@ -46,8 +46,8 @@ _COMPARISONS: Final[dict[Binary, Callable[[Term, Term], bool]]] = {
     Binary.STRICT_EQ: operator.eq,
     Binary.STRICT_NE: operator.ne,
 }
-_Facts: TypeAlias = "dict[str, dict[tuple[Term, ...], int]]"
-_Bindings: TypeAlias = "dict[str, Term]"
+type _Facts = dict[str, dict[tuple[Term, ...], int]]
+type _Bindings = dict[str, Term]
 
 
 class Period(NamedTuple):

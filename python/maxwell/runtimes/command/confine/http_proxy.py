@@ -112,7 +112,7 @@ class HttpProxy:
                 threading.Thread(
                     target=self._serve, args=(listener.accept()[0], forwarded), daemon=True
                 ).start()
-            except (OSError, RuntimeError):  # Out of descriptors or threads.
+            except OSError, RuntimeError:  # Out of descriptors or threads.
                 self._slots.release()
                 time.sleep(_ACCEPT_RETRY_S)
 

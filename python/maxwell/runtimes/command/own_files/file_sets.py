@@ -8,12 +8,12 @@ from __future__ import annotations
 import os
 import re
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-Files: TypeAlias = "tuple[Path, ...]"
+type Files = tuple[Path, ...]
 TOP_LEVEL: Final = re.compile(r"[^/]+$")
 _cached: Final = lru_cache(maxsize=64)
 """A batch needs a few entries for each of its programs."""

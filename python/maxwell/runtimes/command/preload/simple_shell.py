@@ -12,7 +12,6 @@ _NAME: Final = r"[A-Za-z_][A-Za-z0-9_]*+"
 _VARIABLE: Final = re.compile(rf"\$(?:{_NAME}|\{{{_NAME}\}})")
 _ESCAPE: Final = r"\\[^\n]"
 _SEPARATOR: Final = r"[ \t](?>[ \t]|\\\n)*+"
-# Python 3.11.2 repeats a group possessively only if the group is also atomic.
 _PART: Final = re.compile(
     rf"""
       [\w./:,=+@%-]++

@@ -105,5 +105,5 @@ def read_metadata(path: Path) -> Metadata | None:
             return None
         try:
             return msgspec.json.decode(os.pread(file.fileno(), length, end - length), type=Metadata)
-        except (msgspec.DecodeError, ValueError, RecursionError):
+        except msgspec.DecodeError, ValueError, RecursionError:
             return None

@@ -9,7 +9,7 @@ import shutil
 import tarfile
 import zlib
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Annotated, Final, TypeVar
+from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
@@ -41,7 +41,6 @@ if TYPE_CHECKING:
     from maxwell.runtimes.vm.spec import Progress
 
 _GZIP_MAGIC: Final = b"\x1f\x8b"
-_Document = TypeVar("_Document")
 _Text = Annotated[str, msgspec.Meta(pattern=r"^[^\x00]*$")]
 
 
@@ -301,7 +300,7 @@ def _blob_path(layout: Path, descriptor: _Descriptor) -> Path:
     return layout / "blobs" / re.sub(r"\W", "", algorithm) / re.sub(r"\W", "", digits)
 
 
-def _read_json(path: Path, type_: type[_Document], action: str) -> _Document:
+def _read_json[Document](path: Path, type_: type[Document], action: str) -> Document:
     try:
         return msgspec.json.decode(path.read_bytes(), type=type_)
     except (msgspec.DecodeError, ValueError, RecursionError) as error:

@@ -89,7 +89,7 @@ def find_evicted(reference: str) -> Evicted | None:
     record = _link(name) if name else _record(parse_digest_prefix(reference) or "")
     try:
         return Evicted(record.resolve().stem, msgspec.json.decode(record.read_bytes(), type=Origin))
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
 
 

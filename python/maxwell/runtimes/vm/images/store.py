@@ -316,7 +316,7 @@ def _load(hex_digest: str, names: dict[str, list[str]] | None = None) -> Image |
     try:
         status = path.stat()
         metadata, delta = read_metadata(path), read_delta(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     return Image(
         digest=f"sha256:{hex_digest}",

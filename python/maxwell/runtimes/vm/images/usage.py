@@ -7,14 +7,14 @@ import hashlib
 import os
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from typing import TYPE_CHECKING, Literal
 
 from maxwell.util.file_locks import is_locked
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-Claim: TypeAlias = Literal["build", "stalled"]
+Claim = Literal["build", "stalled"]
 """An image is the base of a build, or is held by a client that only waits for a build."""
 
 

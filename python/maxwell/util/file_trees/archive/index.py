@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import tarfile
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -12,17 +12,16 @@ if TYPE_CHECKING:
 
 LARGE_BYTES: Final = 256 << 10
 """The size of an archive of about 100 small files."""
-_T = TypeVar("_T")
 
 
-def cached_by_file(read: Callable[[Path], _T]) -> Callable[[Path], _T]:
+def cached_by_file[T](read: Callable[[Path], T]) -> Callable[[Path], T]:
     """Reuses the result for a large file until the file changes. Callers must not modify it."""
 
     @lru_cache(maxsize=4)
-    def read_version(path: Path, *_version: int) -> _T:
+    def read_version(path: Path, *_version: int) -> T:
         return read(path)
 
-    def lookup(path: Path) -> _T:
+    def lookup(path: Path) -> T:
         if (status := path.stat()).st_size < LARGE_BYTES:
             return read(path)
         return read_version(path, status.st_ino, status.st_size, status.st_ctime_ns)

@@ -14,7 +14,7 @@ import stat
 import tarfile
 import zlib
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from maxwell.util.file_trees.archive.directory_tarball import file_mode
 from maxwell.util.file_trees.archive.directory_walk import open_directory, walk
@@ -38,9 +38,9 @@ if TYPE_CHECKING:
 
     from maxwell.util.file_trees.archive.directory_walk import TreeEntry
 
-ManifestEntry: TypeAlias = tuple[int | float | str, ...]
+type ManifestEntry = tuple[int | float | str, ...]
 """`(TYPE,)`, `(TYPE, TARGET)` or `(TYPE, SIZE, MTIME, MODE)`, as the HTTP API sends it."""
-Manifest: TypeAlias = dict[str, ManifestEntry]
+type Manifest = dict[str, ManifestEntry]
 """The entries of an archive, by path."""
 ORIGIN: Final = "."
 """The member, and the manifest entry, whose comment identifies the archived directory."""

@@ -136,5 +136,5 @@ def decode_message(packet: bytes) -> list[object]:
     """Returns an empty list for an invalid packet."""
     try:
         return msgspec.json.decode(packet, type=list[object])
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return []

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Final, Literal, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Annotated, Final, Literal, NamedTuple, cast
 
 import msgspec
 from msgspec import Meta
@@ -90,9 +90,6 @@ class _Embeddings(msgspec.Struct):
     maxwell_proof: bool | _Proof = False
 
 
-_Fields = TypeVar("_Fields", _Chat, _Embeddings)
-
-
 class TransformerRequest(NamedTuple):
     """A validated job and the format of its response."""
 
@@ -176,7 +173,7 @@ def parse_embeddings(body: Json, model: ServedTransformer) -> TransformerRequest
     return TransformerRequest(job, is_base64=fields.encoding_format == "base64")
 
 
-def _convert(body: Json, schema: type[_Fields]) -> _Fields:
+def _convert[Fields: (_Chat, _Embeddings)](body: Json, schema: type[Fields]) -> Fields:
     given = {key: value for key, value in body.items() if value is not None}
     unsupported = [
         f"{key}={value!r:.20}" if key in _DEFAULTS and type(value) in {int, float} else key[:40]

@@ -6,7 +6,7 @@ The gateway sends one job at a time. The worker replies with any number of `Text
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import msgspec
 
@@ -73,8 +73,8 @@ class Failed(msgspec.Struct, tag="failed", frozen=True):
     message: str
 
 
-Job: TypeAlias = ChatJob | EmbeddingJob
-Reply: TypeAlias = TextDelta | Embedding | Finished | Failed
+type Job = ChatJob | EmbeddingJob
+type Reply = TextDelta | Embedding | Finished | Failed
 
 _encoder: Final = msgspec.msgpack.Encoder()
 job_decoder: Final[msgspec.msgpack.Decoder[Job]] = msgspec.msgpack.Decoder(Job)

@@ -31,7 +31,7 @@ def read_small_file(path: str) -> bytes:
     """Returns the content of a configuration file, or nothing if it is unreadable."""
     try:
         return read_file(Path(path), CONFIG_BYTES_MAX)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return b""
 
 

@@ -192,9 +192,9 @@ class GitGuard:
         try:
             if not stat.S_ISDIR(os.lstat(host).st_mode):
                 return False
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return True
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
         if self._baseline.versions(path):
             return True

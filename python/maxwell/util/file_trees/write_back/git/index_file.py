@@ -31,7 +31,7 @@ def clean_index(data: bytes, *, is_sha256: bool) -> bytes | None:
             if not signature[:1].isupper():  # A split or sparse index has entries elsewhere.
                 return None
             at += _EXTENSION.size + size
-    except (ValueError, IndexError, struct.error):
+    except ValueError, IndexError, struct.error:
         return None
     body = body[:end]
     if b"EOIE\0\0\0" in body[-64:]:  # Git looks for this extension from the end of the file.
