@@ -7,6 +7,10 @@ Every node has one cell, and the cluster uses a private NATS server. Batches of 
 alternate between the two setups. CPU time covers all node processes, including background work;
 NATS is reported separately.
 
+Sleeping jobs are one batch, timed from its submission until the last has begun, as the median of
+three runs. Each carried job needs a queue message and three row writes, and the first on each node
+holds its core for half a second.
+
 `python benches/cluster.py [--baseline CHECKOUT] [--smoke]`
 """
 

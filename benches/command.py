@@ -8,6 +8,8 @@ without Maxwell. Startup delay is the median extra wall time of `true`, interlea
 pass`. Supervisor CPU usage is measured with 300 sleeping processes on each available meter.
 Supervision memory is the PSS of the fork server and the supervisors, divided by 50 sleeping jobs.
 
+An overhead above the target but below that of `timeout`, which is only noise, is inconclusive.
+
 `python benches/command.py [--smoke]`
 """
 

@@ -5,6 +5,10 @@ four models at random, shuffles the tasks, and sets the limit to a quarter of th
 baselines are computed from the records, one task at a time, so they waste nothing on reservations.
 The records are those of `escalation.py`.
 
+The baselines give each batch a quarter of the limit, or run the batches in the order of their true
+rates. To test fairness, two batches of one model run with calls of equal length, and then with one
+batch's calls ten times as long.
+
 `python benches/daily_dollars.py [DATA…] [--smoke] [--draws N] [--pairs N] [--outcomes DIR]`
 """
 

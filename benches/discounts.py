@@ -3,6 +3,9 @@
 Each run is a job. Its messages are random text of the recorded lengths. Each replay has its own
 mock provider, and all replays run at once, because those with a flex tier mostly wait.
 
+The mocks apply the providers' cache rules and answer at once. Every call must succeed and its
+prompt must be unchanged. Where the target is 1, so must the whole request.
+
 `python benches/discounts.py [CASE…] [--smoke] [--runs FILE] [--count N]`
 """
 

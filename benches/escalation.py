@@ -7,6 +7,9 @@ the same maximum. The records are from OpenHands/openhands-index-results at 3015
 The baseline is the best affordable model: of all recorded models, the most accurate one that can
 attempt every task within the budget. It is computed from the records, and needs no judge.
 
+A task without a record counts as failed, at its model's mean cost. The ideal replay ignores
+reservations and concurrency.
+
 `python benches/escalation.py [DATA…] [--smoke] [--outcomes DIRECTORY]`
 """
 

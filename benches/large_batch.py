@@ -4,6 +4,8 @@ It needs about an hour and 3 GB in the temporary directory. Memory is the larges
 proportional set sizes of all of a command's processes. The baseline is `xargs`, which keeps and
 limits nothing. It runs a hundredth of the tasks before the batch, and another after it.
 
+With `--tasks 100000`, `why` and `resume` should each take at most a second.
+
 `python benches/large_batch.py [--smoke] [--tasks N]`
 """
 

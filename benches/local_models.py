@@ -7,6 +7,15 @@ QUESTIONS is a file of WebQuestions (Berant et al., 2013, CC BY 4.0), such as `m
 brmson/dataset-factoid-webquestions. List the models from the smallest to the largest.
 `tests/support/frameworks/prepare_model.py` makes their files.
 
+The models have 8-bit weights and one thread each, and four tasks run at once. A task is one `curl`
+request for at most 8 tokens at temperature 0. The judge accepts a reply that contains a listed
+answer as whole words. The questions, prompt and judge were fixed before any score was seen. The
+joules include clients, judges and rent, but not loading the models or Maxwell's own processes.
+
+The manual's figures use the first 200 questions at commit 6688908, and HuggingFaceTB's
+SmolLM2-135M-Instruct and SmolLM2-360M-Instruct. Install `ollama` and `curl`, and make each model's
+file with `build/frameworks/venv/bin/python tests/support/frameworks/prepare_model.py FILE MODEL`.
+
 `python benches/local_models.py QUESTIONS MODEL.gguf MODEL.gguf… [OPTION…]`
 """
 

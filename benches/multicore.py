@@ -1,4 +1,9 @@
-"""Measures how well a node's freezer uses and shares two cores, and bills for them."""
+"""Measures how well a node's freezer uses and shares two cores, and bills for them.
+
+A command with `--cores 2` runs alone. Then six jobs of uneven length alternately compute and sleep;
+each figure is the median of five runs, alternating with Linux's scheduler. Finally three busy jobs
+compete for eight seconds. Commands report their own CPU time.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,9 @@ The nodes share three NATS servers, and `a` has the account. The limit is what t
 without a fault, so it stops the last ones. A case is `destroy-NODE`, which kills a node with its
 NATS server and deletes its state, or `fill-NODE`, which keeps its disk full.
 
+Each agent makes five streamed calls of two seconds. A job has a result if it succeeded or the limit
+stopped it.
+
 `python benches/node_loss.py [CASE…] [--smoke] [--agents N]`
 """
 

@@ -5,6 +5,10 @@ means of the records are the truth. The pick runs until it ends. Its mean cost i
 running every variant on a random subset costs at the same mean regret. The records are those of
 `escalation.py`.
 
+Regret is the size of a wrong pick's miss, and the 95 % interval is a bootstrap over the cases. The
+pilot by hand spends 55 % of a budget on all variants, and the rest on those within 0.7 standard
+errors of the best.
+
 `python benches/pick.py [--smoke] [--outcomes DIRECTORY] [--cases N]`
 """
 

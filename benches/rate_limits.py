@@ -11,6 +11,9 @@ steps of recorded runs at their recorded sizes. They wait at a barrier until all
 
 The SDKs, llama.cpp and its model are those that `make test-frameworks` installs.
 
+In `quality`, a workload of our own, every call of two accounts gives a verified result, and two
+others loop or print noise.
+
 `python benches/rate_limits.py [CASE…] [--smoke] [--jobs N] [--agents N] [--seconds S]`
 """
 

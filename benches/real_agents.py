@@ -10,6 +10,11 @@ last. Maxwell has a judge and a hard total of twice the invoice. The programs ar
 - `function`, `node`, `langchain`, `litellm`, only by name: the time of `run_batch` with functions,
   of `maxwell submit`, and of the agent in other frameworks.
 
+A run follows a task that fills the bytecode caches, and counts only if it solves every task. CPU
+time is what one more task adds to the whole process tree; about half of a confined task's is
+bubblewrap's. Memory is the tree's proportional set size. `requirements/frameworks.txt` and
+`requirements/harnesses.txt` pin the libraries.
+
 `python benches/real_agents.py [CASE…] [--smoke] [--tasks N] [--connections N…] [--python PATH]`
 """
 

@@ -3,6 +3,11 @@
 DIRECTORY holds one NAME.json.gz for each collection, which maps a task's name to
 {"target": number or null, "curves": [{"values": [...], "seconds": [...]}]}. Lower values are
 better, null is NaN, and "seconds" is optional.
+
+Each task is drawn 30 times, and one trial runs at a time. A start costs 1 % of a trial, and each
+resident trial pays 5 % of a core's power in rent. The race pays for restarts, whereas ASHA's pruned
+trials resume for free. The target is the draw's third best result, or the task's own if that is
+easier. Without one, the budget is one mean trial per configuration.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Compares the energy that `maxwell race` and its peers need to find a good configuration."""
+"""Compares the energy that `maxwell race` and its peers need to find a good configuration.
+
+Each configuration runs once, and every strategy replays those curves. The "one process" row imports
+NumPy only once, and the "8 J start-up" rows use scikit-learn's start-up cost and memory. "Live"
+rows count the trials' CPU time and rent, and "own CPU" adds every other process.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Compares schedulers on the same useful (scientist) and wasteful (leech) workloads."""
+"""Compares schedulers on the same useful (scientist) and wasteful (leech) workloads.
+
+Energy is the CPU time of the processes that run guests, including auctions and settlement, times a
+constant power. Start-up, compilation and verification are reported as `control_uj`. The baselines
+use another Wasmtime version, for which `--side equal-bids` controls.
+"""
 
 from __future__ import annotations
 
