@@ -2,7 +2,16 @@
 //!
 //! Released memory is allocated memory minus the memory that is still held. Allocations come from
 //! cumulative page fault counters, so they include memory that is freed again between two samples.
-//! See "Erasure by commands" in docs/design/economy.md for the limits of the method.
+//!
+//! The method has these limits:
+//!
+//! - Blocks that an allocator reuses are not counted. Neither is the page cache, but reading a
+//!   mapped file counts about 1/16 of its size.
+//! - Pages shared after `fork` count once, and again for each writer.
+//! - A fault that allocates nothing counts one page, except with the cgroup v1 memory controller.
+//! - Transparent huge pages are exact with the v2 controller; otherwise they are estimated, and
+//!   disabled for taxed commands. Other huge pages count one page per fault, but at least the peak.
+//! - Files on tmpfs count if deleted, and data from `write` only up to the peak memory.
 
 use std::sync::LazyLock;
 

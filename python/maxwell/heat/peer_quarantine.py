@@ -1,7 +1,7 @@
 """Detects false power reports and tracks quarantined and distrusted peers.
 
 Neighbours check a node's reported power against its metered outlet (PDU). Inlet temperature is too
-weak a signal; see docs/design/heat.md.
+weak a signal: it found one of eight dishonest nodes among 40, and accused up to five honest ones.
 
 First-hand evidence *quarantines* a peer for ten minutes: it receives no work and its offers are
 rejected. Accusations cannot be verified, so they never cause quarantine. Three accusers within

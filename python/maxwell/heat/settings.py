@@ -1,7 +1,6 @@
 """Constants and settings for thermal gossip, pricing and the response to overheating.
 
-The defaults come from simulation; docs/design/heat.md discusses their sensitivity. Names include
-the unit, and temperatures are in degrees Celsius.
+The defaults come from simulation. Names include the unit, and temperatures are in degrees Celsius.
 """
 
 from __future__ import annotations

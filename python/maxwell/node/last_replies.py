@@ -2,6 +2,9 @@
 
 They read the replies in flight, which would otherwise cost their reservations. The unit's next
 command kills whatever remains of the service.
+
+The unit needs `KillMode=process`: after a crash, systemd skips `ExecStop`, and any other mode kills
+the workers first.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ means none. The logs follow, each with the bytes that its own file had.
 
 A log's own file takes precedence, and is deleted only once the pack is on disk. So readers need no
 lock, and a crash needs no recovery.
+
+Rows in `exited.db` would compete for its lock, and a shared copy of a run has no database.
 """
 
 from __future__ import annotations

@@ -129,7 +129,13 @@ fn soundness_bound_holds() {
     }
 }
 
-/// Checks the soundness bound for the largest allowed proof, as tabulated in docs/design/proofs.md.
+/// Checks the soundness bound for the largest allowed proof.
+///
+/// Each term of `algebra` is divided by the size of the extension field. In order, they bound the
+/// lookups (Schwartz–Zippel, degree 2n), the fraction tree, the sum-checks, the batching of claims,
+/// the proximity tests and, for hiding proofs, the pad products, the batching of equations and the
+/// joint check. A link proof adds 26 per block. With code rate ρ, t column queries miss an invalid
+/// codeword with probability ((1 + ρ)/2)^t.
 #[test]
 fn soundness_bound_holds_at_limits() {
     for security in Security::ALL {

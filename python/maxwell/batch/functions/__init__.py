@@ -8,6 +8,10 @@ node sees an ordinary job, and only jobs load a pickle.
 2. `store` keeps the packages in the node's state, which is sealed with the run. While the node
    runs, it copies them to a path that does not change when the run is resumed.
 3. `runner` is the script.
+
+Modules are saved as source. By name alone, the digest would not cover them, and a confined job
+could rewrite its judge. Pickled by value, a module that creates its client on import would be
+refused.
 """
 
 from __future__ import annotations

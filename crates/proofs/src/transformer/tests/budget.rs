@@ -69,7 +69,7 @@ fn bits(terms: &Terms) -> f64 {
     -terms.iter().map(|(_, error)| error).sum::<f64>().log2()
 }
 
-/// Run with `--nocapture` for the table in docs/design/transformer-proofs.md.
+/// Run with `--nocapture` to see every term.
 #[test]
 fn soundness_bound_holds_at_limits() {
     for security in Security::ALL {

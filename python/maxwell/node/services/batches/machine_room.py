@@ -5,6 +5,9 @@ running tasks of all batches have yet to allocate. Between surveys, each start t
 from the rest, so the cost of a start does not grow with the number of running tasks.
 
 A batch without a job on this machine may always start one, so every batch makes progress.
+
+Running tasks are never paused or killed for room, because their model calls are already paid for.
+The load average is not used: it includes other programs and omits frozen jobs.
 """
 
 from __future__ import annotations
