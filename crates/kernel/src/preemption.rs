@@ -6,7 +6,7 @@
 //!
 //! # Assumptions about Wasmtime
 //!
-//! `docs/design/wasm-runtime.md` names the tests to run after an upgrade.
+//! `CONTRIBUTING.md` names the tests to run after an upgrade.
 //!
 //! If one of the following assumptions no longer holds, the tests fail or guests exit with a
 //! diagnostic:
