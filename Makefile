@@ -220,6 +220,8 @@ demo: build ## Runs the shipped samples for six seconds.
 .PHONY: node-image-tools boot
 node-image-tools:
 	@.ci/system-packages bwrap qemu ovmf mmdebstrap mkfs.erofs mkfs.vfat mcopy zstd
+	@if ! command -v micromamba >/dev/null; then \
+		printf 'error: micromamba is not on PATH\n\nhint: install it, to have the Python of the node image installed\n' >&2; exit 1; fi
 
 BOOT_ARGS ?=
 boot: $(EXTRAS_STAMP) build node-image-tools ## Builds the node image and boots it in QEMU: BOOT_ARGS='--port 7654 --network'.

@@ -2,6 +2,7 @@
 
 import json
 import re
+import sys
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -68,6 +69,25 @@ class TestClusterMember:
     def test_runs_an_uploaded_module(self, machine):
         done = machine.maxwell("submit", "--wait", str(SAMPLES / "hello.wasm"))
         assert (done.code, done.out) == (0, b"hello, world\n"), done.err
+
+    def test_jobs_get_the_builders_python_and_debians_programs(self, machine):
+        version = f"{sys.version_info.major}.{sys.version_info.minor}"
+        assert machine.shell("python3 -V").startswith(f"Python {version}.")
+        assert machine.shell("pip -V").endswith(f"(python {version})\n")
+        assert machine.shell("command -v openssl") == "/usr/bin/openssl\n"
+        assert machine.shell("find /opt ! -readable") == ""
+
+    @pytest.mark.parametrize("confine", [(), ("--confine",)], ids=["plain", "confined"])
+    def test_python_trusts_debians_authorities_and_jobs_have_the_guest_api(self, machine, confine):
+        code = "import ssl; print(len(ssl.create_default_context().get_ca_certs()))"
+        script = f"python3 -c '{code}'; maxwell guest status --json"
+        options = (*confine, "--wait", "--funds", "2kJ", "--workdir", WORK_DIR)
+        done = machine.maxwell("submit", *options, "--", "sh", "-ec", script)
+        assert done.code == 0, done.err
+        authorities, status = done.out.decode().split("\n", 1)
+        expected = machine.shell("grep -c BEGIN /etc/ssl/certs/ca-certificates.crt")
+        assert int(authorities) == int(expected)
+        assert json.loads(status)
 
     def test_kernel_scheduler_prices_competing_commands(self, machine):
         spin = ["sh", "-c", "while :; do :; done & while :; do :; done"]

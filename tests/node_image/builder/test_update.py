@@ -166,9 +166,10 @@ def test_names_the_packages_of_missing_tools(
 ) -> None:
     (tmp_path / "apt-get").touch(mode=0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(VmError, match="mmdebstrap") as error:
+    with pytest.raises(VmError, match=r"micromamba.*mmdebstrap") as error:
         build_node_image(tmp_path / "node.img")
     assert "mmdebstrap mtools" in (error.value.hint or "")
+    assert "`, and put micromamba from https://" in (error.value.hint or "")
 
 
 @pytest.mark.parametrize("options", ["--update --force", "--export-root out --size 8GiB"])

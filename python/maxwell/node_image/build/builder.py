@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from maxwell.node_image.build.root import RootFiles
     from maxwell.runtimes.vm.spec import Progress
 
-TOOLS: Final = ("mmdebstrap", "mkfs.vfat", "mcopy")
+TOOLS: Final = ("mmdebstrap", "micromamba", "mkfs.vfat", "mcopy")
 """Needed in addition to the tools that build a microVM image."""
 _FREE_BYTES_MIN: Final = disk.GIB
 """About the size of the smallest root. With less space, a build fails before any download."""

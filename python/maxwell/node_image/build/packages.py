@@ -1,4 +1,4 @@
-"""Installs the image's Debian packages with mmdebstrap, without root."""
+"""Installs the image's Debian packages with mmdebstrap, and its Python, without root."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
 from maxwell.node_image.build.cache import cached_stage
+from maxwell.node_image.build.interpreter import PYTHON_VERSION, download_python, install_python
 from maxwell.runtimes.vm.images.apt import SOURCES_VARIABLE, Apt
 from maxwell.runtimes.vm.images.build import (
     DEFAULT_PACKAGES,
@@ -44,7 +45,6 @@ PACKAGES: Final = (
     "nano",
     "openssh-server",
     "pciutils",
-    "python3-pip",
     "qemu-system-x86",
     "systemd-boot-efi",
     "systemd-repart",
@@ -93,10 +93,12 @@ def package_tree(extra_packages: Sequence[str], progress: Progress, *, refresh: 
 
     def build(result: Path) -> None:
         with staging_directory() as staging:
+            python = download_python(staging, progress)
             archives = _download(staging, packages, progress)
             _install(archives, result, progress)
+            install_python(python, result / "root")
 
-    inputs = [_VERSION, SUITE, *packages, *FIRMWARE_PACKAGES]
+    inputs = [_VERSION, SUITE, PYTHON_VERSION, *packages, *FIRMWARE_PACKAGES]
     return cached_stage("packages", inputs, build, progress, refresh=refresh)
 
 

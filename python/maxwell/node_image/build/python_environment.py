@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.node_image.build.cache import cached_stage
+from maxwell.node_image.build.interpreter import PYTHON
 from maxwell.runtimes.vm.images.chroot import run_in_tree
 from maxwell.runtimes.vm.images.pip import pip_install
 
@@ -59,10 +60,10 @@ def dependency_environment(packages: Path, pins: Sequence[str], progress: Progre
     def build(result: Path) -> None:
         run_in_tree(
             root,
-            ["python3", "-m", "venv", "--without-pip", PREFIX],
+            [PYTHON, "-m", "venv", PREFIX],
             "create a virtual environment",
             read_only=True,
-            options=["--bind", result, PREFIX],
+            options=["--bind", result, PREFIX, "--tmpfs", "/tmp"],  # noqa: S108
         )
         pip_install(root, pins, [], progress, environment=(result, PREFIX))
 

@@ -49,7 +49,8 @@ def pip_install(
     in its settings.
 
     Args:
-        environment: a virtual environment to install into instead of the tree, and its mount point.
+        environment: a virtual environment with pip to install into instead of the tree, and its
+            mount point.
     """
     progress("installing Python packages")
     options = ["--share-net", "--tmpfs", "/tmp"]  # noqa: S108
@@ -73,11 +74,11 @@ def pip_install(
         "PIP_DISABLE_PIP_VERSION_CHECK": "1",
         "PIP_ROOT_USER_ACTION": "ignore",
     }
-    argv = ["python3", "-m", "pip"]
+    python = "python3"
     if environment is not None:
         options += ["--bind", str(environment[0]), environment[1]]
-        argv += ["--python", environment[1]]
-    argv += ["install", "--no-cache-dir", "--no-input", "--progress-bar=off"]
+        python = f"{environment[1]}/bin/python"
+    argv = [python, "-m", "pip", "install", "--no-cache-dir", "--no-input", "--progress-bar=off"]
     directories = [mount(path.absolute().parent) for path in requirements]
     for directory, path in zip(directories, requirements, strict=True):
         argv += ["--requirement", f"{directory}/{path.name}"]

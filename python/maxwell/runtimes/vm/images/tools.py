@@ -27,6 +27,7 @@ PACKAGES: Final = {
     "bwrap": "bubblewrap",
     "dpkg-deb": "dpkg",
     "mcopy": "mtools",
+    "micromamba": "micromamba",
     "mke2fs": "e2fsprogs",
     "mkfs.erofs": "erofs-utils",
     "mkfs.vfat": "dosfstools",
@@ -35,13 +36,15 @@ PACKAGES: Final = {
     "umoci": "umoci",
     "zstd": "zstd",
 }
-"""The Debian package of each program."""
+"""The package of each program, by its name in Debian if it has one."""
 BUILD_TOOLS: Final = ("apt-get", "dpkg-deb", "bwrap", "mkfs.erofs")
 IMPORT_TOOLS: Final = ("skopeo", "umoci", "mkfs.erofs")
 DISK_TOOLS: Final = ("mke2fs",)
 KERNEL_TOOLS: Final = ("apt-get", "dpkg-deb", "zstd")
 
 _DEBIAN_MARKER: Final = "/etc/debian_version"
+_NOT_IN_DEBIAN: Final = {"micromamba": "https://github.com/mamba-org/micromamba-releases"}
+_NOT_IN_FEDORA: Final = {"umoci": "https://github.com/opencontainers/umoci/releases"}
 _WATCHDOG: Final = """
 { (read -r _ <&3; kill -KILL 0) >/dev/null 2>&1 & } 3<&0
 "$@" </dev/null
@@ -84,11 +87,14 @@ def install_hint(packages: Sequence[str]) -> str:
     if find_tool("dnf") is None or os.path.exists(_DEBIAN_MARKER):
         if find_tool("apt-get") is None:
             return f"install {', '.join(packages)}; see `maxwell docs vm-images`"
-        return f"run `sudo apt-get install {' '.join(packages)}`"
-    names = " ".join(name for name in packages if name != "umoci")
-    steps = [f"run `sudo dnf install {names}`"] if names else []
-    if "umoci" in packages:
-        steps.append("put umoci from https://github.com/opencontainers/umoci/releases on PATH")
+        installer, downloads = "apt-get", _NOT_IN_DEBIAN
+    else:
+        installer, downloads = "dnf", _NOT_IN_FEDORA
+    names = " ".join(name for name in packages if name not in downloads)
+    steps = [f"run `sudo {installer} install {names}`"] if names else []
+    steps += [
+        f"put {name} from {url} on PATH" for name, url in downloads.items() if name in packages
+    ]
     return ", and ".join(steps)
 
 
