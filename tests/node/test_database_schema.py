@@ -82,7 +82,7 @@ def test_schema_changes_only_with_its_version():
     assert max(FINGERPRINTS) == DATABASE_VERSION
     assert fingerprint(kinds) == FINGERPRINTS[DATABASE_VERSION], (
         "the stored schema changed: raise DATABASE_VERSION, add a migration, add the new "
-        "fingerprint to FINGERPRINTS and update the table in docs/guides/operations.md"
+        "fingerprint to FINGERPRINTS and name the version in CHANGELOG.md"
     )
 
 

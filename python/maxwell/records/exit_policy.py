@@ -1,7 +1,7 @@
 """Decides what follows the exit of a job's process, on a node and in a cluster.
 
 Callers gather the facts and carry out the answer of `after_exit`. "Starts and restarts" in
-docs/reference/jobs.md has the same rules as a table.
+docs/reference/jobs.md summarises the rules.
 """
 
 from __future__ import annotations

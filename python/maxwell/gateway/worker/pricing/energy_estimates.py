@@ -1,4 +1,4 @@
-"""Estimates a hosted model's energy per token. The gateway's reference page cites the sources."""
+"""Estimates a hosted model's energy per token. docs/design/commands.md cites the sources."""
 
 from __future__ import annotations
 
