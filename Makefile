@@ -489,7 +489,7 @@ $(NEWEST_STAMP): | $(BASE_STAMP)
 
 .PHONY: test-newest-python
 test-newest-python: build test-system $(NEWEST_STAMP) ## Tests functions and preloading on the newest Python; needs micromamba.
-	$(NEWEST)/venv/bin/python -m pytest -m '' $(PARALLEL) -W ignore::hypothesis.errors.HypothesisWarning \
+	$(NEWEST)/venv/bin/python -m pytest -m '' $(PARALLEL) \
 		tests/batch/functions tests/conformance/batches/test_batch_functions.py tests/runtimes/command/preload
 
 .PHONY: test-arm64-setup test-arm64
