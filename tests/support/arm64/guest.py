@@ -10,6 +10,7 @@ import zipfile
 from contextlib import contextmanager
 from pathlib import Path
 
+from maxwell.node_image.build.interpreter import PYTHON
 from support.arm64.prepare import ENVIRONMENT, SITE_PACKAGES, SYSTEM, compile_bytecode
 from support.guests import REPOSITORY
 from support.runtimes.vm.nested.outer_guest import OuterGuest
@@ -22,9 +23,9 @@ _CHECKOUT_PARTS = ("tests", "examples", "guests", "vectors", "build/guests", "py
 _ENVIRON = {"PATH": f"{ENVIRONMENT}/bin:/usr/bin", "HOME": HOME, "OPENBLAS_NUM_THREADS": "1"}
 _AS_USER = ("setpriv", "--reuid=1000", "--regid=1000", "--clear-groups")
 _SET_UP = f"""
-    /usr/bin/python3 -m venv --without-pip {ENVIRONMENT}
+    {PYTHON} -m venv --without-pip {ENVIRONMENT}
     ln -s {SITE_PACKAGES}/bin/nats-server {ENVIRONMENT}/bin
-    PYTHONPATH=$(echo /usr/share/python-wheels/pip-*.whl) python -m pip install \\
+    {PYTHON} -m pip --python {ENVIRONMENT} install \\
         --quiet --no-cache-dir --no-index --no-deps --no-compile /opt/*.whl
     chmod 1777 /tmp /var/tmp
     chown -R ada: {HOME} {CHECKOUT}

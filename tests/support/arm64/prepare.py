@@ -2,8 +2,8 @@
 
 usage: PYTHONPATH=tests python -m support.arm64.prepare
 
-The system has Debian 12's programs, the pinned Python packages, and two kernels of Debian 13, which
-differ in their page size. Delete its directory to download it again.
+The system has Debian 12's programs, conda-forge's Python, the pinned Python packages, and two
+kernels of Debian 13, which differ in their page size. Delete its directory to download it again.
 """
 
 import hashlib
@@ -15,24 +15,31 @@ import sys
 import tempfile
 from pathlib import Path
 
+from maxwell.node_image.build.interpreter import (
+    PYTHON,
+    PYTHON_PREFIX,
+    PYTHON_VERSION,
+    download_python,
+)
 from maxwell.runtimes.vm.images.apt import Apt
 from maxwell.runtimes.vm.images.boot_files import CpioEntry, cpio_archive
 from maxwell.runtimes.vm.images.kernel_package import kernel_packages, read_modules, unpack_packages
+from maxwell.runtimes.vm.images.staging import no_progress
 from support.guests import REPOSITORY
 
 KERNELS = {"4k": "linux-image-arm64", "16k": "linux-image-arm64-16k"}
 PACKAGES = (
     *("bash", "bubblewrap", "busybox-static", "coreutils", "dash", "grep", "libstdc++6"),
-    *("python3-venv", "tar", "util-linux"),
+    *("tar", "util-linux"),
 )
 REQUIREMENTS = [REPOSITORY / f"requirements/{name}.txt" for name in ("run", "extras", "dev")]
 _PINS = hashlib.sha256(b"".join(map(Path.read_bytes, REQUIREMENTS))).hexdigest()[:12]
-SYSTEM = REPOSITORY / f".cache/arm64/{_PINS}"
+SYSTEM = REPOSITORY / f".cache/arm64/{PYTHON_VERSION}-{_PINS}"
 ENVIRONMENT = "/opt/env"
 """The guest's virtual environment, which has every package except Maxwell."""
-SITE_PACKAGES = f"{ENVIRONMENT}/lib/python3.11/site-packages"
+SITE_PACKAGES = f"{ENVIRONMENT}/lib/python{PYTHON_VERSION}/site-packages"
 _MODULES = ("virtio_mmio", "virtio_blk", "virtio_console", "crc32c_generic", "ext4")
-_INIT = """#!/busybox sh
+_INIT = f"""#!/busybox sh
 set -e
 /busybox mount -t proc proc /proc
 /busybox mount -t devtmpfs dev /dev
@@ -48,7 +55,7 @@ for module in /modules/*; do /busybox insmod "$module"; done
 /busybox mount -t sysfs sys /new/sys
 /busybox mount -t cgroup2 -o nsdelegate cgroup /new/sys/fs/cgroup
 /busybox ip link set lo up
-exec /busybox switch_root /new /bin/sh -c 'python3 -IS /opt/command_server.py; exit'
+exec /busybox switch_root /new /bin/sh -c '{PYTHON} -IS /opt/command_server.py; exit'
 """
 
 
@@ -66,16 +73,20 @@ def unpack_root(apt, root):
     (root / "etc/hosts").write_text("127.0.0.1 localhost\n")
 
 
-def install_python_packages(root):
+def install_python(root):
+    """Installs the interpreter and the pinned packages."""
+    prefix = root / PYTHON_PREFIX.lstrip("/")
+    with tempfile.TemporaryDirectory(dir=root) as name:
+        download_python(Path(name), no_progress, platform="linux-aarch64").rename(prefix)
     uv, target = Path(sys.executable).with_name("uv"), root / SITE_PACKAGES.lstrip("/")
     install = [uv, "pip", "install", "--quiet", "--target", target, "--only-binary", ":all:"]
-    install += ["--python-version", "3.11", "--python-platform", "aarch64-manylinux_2_28"]
+    install += ["--python-version", PYTHON_VERSION, "--python-platform", "aarch64-manylinux_2_28"]
     subprocess.run([*install, *(f"--requirement={file}" for file in REQUIREMENTS)], check=True)
-    compile_bytecode(target, root / "usr/lib/python3.11")
+    compile_bytecode(target, prefix / f"lib/python{PYTHON_VERSION}")
 
 
 def compile_bytecode(*directories):
-    """Saves the guest minutes of emulation, if this is Python 3.11 too."""
+    """Saves the guest minutes of emulation. Bytecode does not depend on the processor."""
     argv = [sys.executable, "-W", "ignore", "-m", "compileall", "-qq", "-j", "0", *directories]
     subprocess.run(argv, check=False)
 
@@ -105,7 +116,7 @@ def download(system):
         kernels = apt.for_suite("trixie")
         for page_size, metapackage in KERNELS.items():
             write_boot_files(kernels, metapackage, system / "root/bin/busybox", system / page_size)
-    install_python_packages(system / "root")
+    install_python(system / "root")
 
 
 if __name__ == "__main__" and not SYSTEM.exists():
