@@ -102,6 +102,7 @@ def _copy_python(root: Path) -> list[Path]:
     # Compiling under emulation would take minutes.
     sources = (REPOSITORY / "python", REPOSITORY / "tests", REPOSITORY / "benches")
     subprocess.run([sys.executable, "-m", "compileall", "-q", *sources], check=False)
+    _link_base_prefix(root)
     _copy(stdlib, root, "site-packages", "test", "config-*", "idlelib", "*.opt-?.pyc")
     _copy(packages, root, *_UNUSED_PACKAGES)
     interpreter = Path(sys.executable).resolve()
@@ -117,6 +118,17 @@ def _copy_python(root: Path) -> list[Path]:
     extensions = [*stdlib.glob("lib-dynload/*.so"), *REPOSITORY.glob("python/maxwell/*.so")]
     copied = (root / packages.relative_to("/")).rglob("*.so")
     return [interpreter, *extensions, *("/" / path.relative_to(root) for path in copied)]
+
+
+def _link_base_prefix(root: Path) -> None:
+    """Keeps the interpreter next to its library if a link leads to them, as pyenv's may."""
+    prefix = Path(sys.base_prefix)
+    link, target = (root / path.relative_to("/") for path in (prefix, prefix.resolve()))
+    target.mkdir(parents=True, exist_ok=True)
+    if not link.exists():
+        link.parent.mkdir(parents=True, exist_ok=True)
+        # Through an absolute link, later copies would overwrite the host's files.
+        link.symlink_to(os.path.relpath(target.resolve(), link.parent.resolve()))
 
 
 def _shared_libraries(binaries: list[Path]) -> set[Path]:
