@@ -253,6 +253,7 @@ class Daemon:
             catalog=ResourceCatalog(fleet),
             host=host,
         )
+        stack.callback(services.exited.close)
         for source in (api_process.channel.fileno(), compile_queue.fileno()):
             engine.cell_pool.watch(source)
         engine.announce()

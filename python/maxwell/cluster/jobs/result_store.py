@@ -95,7 +95,8 @@ class ResultStore(UploadStore):
         if len(start) <= INLINE_BYTES_MAX and not rotated_path(path).exists():
             return "", start
         self.check_room(0)
-        with tempfile.NamedTemporaryFile(dir=self.directory, suffix=".part") as out:
+        # On a full disk the last flush fails, and then only `close` still deletes the file.
+        with closing(tempfile.NamedTemporaryFile(dir=self.directory, suffix=".part")) as out:
             out.write(start)
             shutil.copyfileobj(first, out)
             for segment in segments:

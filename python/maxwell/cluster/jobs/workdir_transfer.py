@@ -10,7 +10,7 @@ import shutil
 import stat
 import tarfile
 import tempfile
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -444,7 +444,8 @@ class JobDirectories:
     ) -> tuple[str, SkippedPaths]:
         """Stores an archive and returns its digest, which is empty if `changes` finds none."""
         self._root.mkdir(mode=0o700, exist_ok=True)
-        with tempfile.NamedTemporaryFile(dir=self._root, suffix=".tar") as out:
+        # On a full disk the last flush fails, and then only `close` still deletes the file.
+        with closing(tempfile.NamedTemporaryFile(dir=self._root, suffix=".tar")) as out:
             skipped = write_archive(
                 directory,
                 out,

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
+import weakref
 from functools import cached_property
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -113,6 +114,7 @@ class OwnerFile:
         except sqlite3.Error:
             database.close()
             raise
+        weakref.finalize(self, database.close)
         return database
 
     def close(self) -> None:
