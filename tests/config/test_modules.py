@@ -65,7 +65,7 @@ def test_ambiguous_path_suffix_is_rejected(site: Path) -> None:
 def test_file_missing_from_package(site: Path) -> None:
     error = resolve_error("pypi:yowasp-demo/plaice.wasm", site)
     assert (error.code, error.hint) == ("MX1103", "did you mean 'place.wasm'?")
-    assert "reinstall" in str(resolve_error("pypi:yowasp-demo/gone.wasm", site).hint)
+    assert "has no file 'gone.wasm'" in resolve_error("pypi:yowasp-demo/gone.wasm", site).message
 
 
 def test_missing_package_falls_back_to_cache(tmp_path: Path) -> None:

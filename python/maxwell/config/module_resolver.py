@@ -137,13 +137,12 @@ def _from_package(ref: str, rest: str, environ: Mapping[str, str]) -> Path:
     exact = [entry for entry in matches if entry.parts == parts]
     chosen = exact or matches
     if len(chosen) == 1:
-        found = Path(str(distribution.locate_file(str(chosen[0]))))
-        if found.is_file():
-            return found
+        return Path(str(distribution.locate_file(str(chosen[0]))))
     if not chosen and cached.is_file():
         return cached
+    found = f"{len(chosen)} files that end in" if chosen else "no file"
     raise ModuleError(
-        f"package {package!r} has {_describe_matches(chosen)} {file!r}",
+        f"package {package!r} has {found} {file!r}",
         code="MX1103",
         hint=_package_hint(file, chosen, files),
     )
@@ -238,15 +237,7 @@ def _cache_hint(environ: Mapping[str, str]) -> str:
     )
 
 
-def _describe_matches(matches: list[PurePosixPath]) -> str:
-    if not matches:
-        return "no file"
-    return "a missing file" if len(matches) == 1 else f"{len(matches)} files that end in"
-
-
 def _package_hint(file: str, matches: list[PurePosixPath], files: Iterable[PurePosixPath]) -> str:
-    if len(matches) == 1:
-        return "reinstall the package; the file is listed in its metadata but does not exist"
     if matches:
         return "use a more specific path: " + ", ".join(sorted(map(str, matches))[:8])
     wasm = [entry for entry in files if entry.suffix == ".wasm"]

@@ -38,7 +38,8 @@ class Recent[K, V]:
     """Forgets the least recently used entries, but single calls never displace continued ones."""
 
     def __init__(self) -> None:
-        self._groups = [OrderedDict[K, V]() for _ in ("single", "single and named", "continued")]
+        kinds = ("single", "single and named", "continued")
+        self._groups: list[OrderedDict[K, V]] = [OrderedDict() for _ in kinds]
 
     def get(self, key: K) -> V | None:
         return next((group[key] for group in self._groups if key in group), None)
