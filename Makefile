@@ -39,9 +39,10 @@ unexport PYTHONPATH PYTHONHOME
 unexport PYTHONDONTWRITEBYTECODE
 
 # The first interpreter that is Python 3.14 or later. Set PYTHON to try another one first.
+# Links are resolved, because tests that switch to another user cannot follow one through /root.
 IS_SUPPORTED_PYTHON := -c 'import sys; sys.exit(sys.version_info < (3, 14))'
-HOST_PYTHON := $(shell for p in $(PYTHON) python3.14 python3; do \
-	"$$p" $(IS_SUPPORTED_PYTHON) 2>/dev/null && { echo "$$p"; break; }; done)
+HOST_PYTHON := $(realpath $(shell for p in $(PYTHON) python3.14 python3; do \
+	"$$p" $(IS_SUPPORTED_PYTHON) 2>/dev/null && { "$$p" -c 'import sys; print(sys.executable)'; break; }; done))
 
 RUST_SOURCES := $(shell find $(filter-out crates/verifier,$(wildcard crates/*)) -name '*.rs' -o -name Cargo.toml 2>/dev/null) \
 	$(wildcard Cargo.toml Cargo.lock rust-toolchain.toml .cargo/config.toml)

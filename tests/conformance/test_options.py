@@ -204,6 +204,12 @@ OPTIONS = {
         "--pause-reserve": Option("1J", "", None),
     },
 }
+# Without `--tasks`, `run` rejects the options of its private node.
+OPTIONS["run"] |= {
+    flag: Option(option.value, "", None)
+    for flag, option in (OPTIONS["submit"] | {"--replay": Option("sub", "", None)}).items()
+    if flag not in {*OPTIONS["run"], "--account", "--carry", "--count", "--request", "--reward"}
+}
 NODE_VALUES = {
     "cells": 1,
     "power": "50 W",

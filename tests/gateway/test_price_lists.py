@@ -79,7 +79,7 @@ def test_correction_leaves_a_later_period_alone():
     [
         ("gemini-3.8-flash-image", "gemini", "", "gemini-3.8-flash"),
         ("claude-sonnet-4-5-turbo", "anthropic", "", "claude-sonnet-4-5"),
-        ("zai-org/glm-5.4", "openai", "https://api.novita.ai/openai", "GLM-5.4 at zhipuai"),
+        ("glm-4-plus", "openai", "https://api.novita.ai/openai", "GLM-4-Plus at zhipuai"),
         ("gpt-5", "openai", "https://new-host.example/v1", "gpt-5 at openai"),
         ("gpt-5", "lab", "http://127.0.0.1:1/v1", "gpt-5 at openai"),
         ("claude-sonnet-4-6", "groq", "", "claude-sonnet-4-6 at anthropic"),
@@ -131,7 +131,7 @@ def test_list_is_dated_by_its_content_so_a_new_installation_can_be_old():
 
 
 def test_pinned_package_is_dated_shortly_before_its_release():
-    released = {"0.4.1": date(2026, 12, 22)}[contents.package_version()]
+    released = {"0.4.2": date(2026, 12, 28)}[contents.package_version()]
     assert released - timedelta(days=7) <= package_list().dated <= released
 
 

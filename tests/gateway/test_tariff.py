@@ -125,7 +125,7 @@ def test_custom_tariff_file(tmp_path: Path) -> None:
         ('m = { outputenergy = "1 J" }', "MX1001", "output_energy"),
         ("m = 3", "MX1004", "one line"),
         ("m = {}", "MX1003", "output_energy"),
-        ("m = ", "MX1002", "one line"),
+        ("m = ", "MX1002", "invalid value in column 5"),
     ],
 )
 def test_invalid_tariff_entry_is_reported(tmp_path: Path, text: str, code: str, says: str) -> None:

@@ -4,6 +4,7 @@ import os
 import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
@@ -94,7 +95,7 @@ def test_older_schema_is_migrated_and_newer_is_rejected(tmp_path):
 def test_unrelated_file_is_rejected_and_unchanged(tmp_path, content):
     path = tmp_path / "node.db"
     if content is None:
-        with sqlite3.connect(path) as other:
+        with closing(sqlite3.connect(path)) as other, other:
             other.execute("CREATE TABLE mine (a)")
         other.close()
     else:

@@ -12,6 +12,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -213,7 +214,7 @@ def test_query_does_not_register_sub_grants(owner: SyncNode, state: Path) -> Non
     with holder(state, part) as helper:
         assert [helper.grants()[0].energy_uj for _ in range(2)] == [8, 8]
     owner.make_grant(NewGrant(energy="5 J"))  # Forces a commit of all earlier changes.
-    with sqlite3.connect(f"file:{state}/node.db?mode=ro", uri=True) as database:
+    with closing(sqlite3.connect(f"file:{state}/node.db?mode=ro", uri=True)) as database, database:
         query = "SELECT count(*) FROM allowances WHERE key LIKE ?"
         found = database.execute(query, (f"grant:{issued.grant.id}%",)).fetchone()
     database.close()

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import random
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -81,7 +82,7 @@ def test_state_stays_bounded_over_thirty_days(tmp_path: Path, lives: int) -> Non
     node.store.close()
     assert sizes[1] < sizes[0] * 1.1 + 200_000, "memory is flat"
     assert (tmp_path / "node.db").stat().st_size < 1 << 20
-    with sqlite3.connect(tmp_path / "node.db") as database:
+    with closing(sqlite3.connect(tmp_path / "node.db")) as database, database:
         rows = {
             table: [
                 json.loads(value) for (value,) in database.execute(f"SELECT value FROM {table}")

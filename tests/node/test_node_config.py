@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import signal
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import numpy as np
@@ -217,7 +218,7 @@ def test_results_are_paid_once_across_restarts(tmp_path: Path) -> None:
     assert earned[0] > 0
     assert earned[1] > 0
     assert earned[2:] == [0, 0]
-    with sqlite3.connect(tmp_path / "state/node.db") as books:
+    with closing(sqlite3.connect(tmp_path / "state/node.db")) as books, books:
         found = books.execute("SELECT value FROM balances WHERE key = 'sponsor:node:theory'")
         assert int(found.fetchone()[0]) == 1_000_000 - sum(earned)
     books.close()

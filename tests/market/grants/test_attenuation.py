@@ -10,7 +10,7 @@ from biscuit_auth import (
     AuthorizerBuilder,
     Biscuit,
     BlockBuilder,
-    KeyPair,
+    PrivateKey,
     PublicKey,
 )
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -119,9 +119,9 @@ def test_expiry_is_found_in_any_spelling(block):
 
 
 def test_externally_signed_block_has_its_own_symbols():
-    biscuit, signer = Biscuit.from_base64(grant(), KEY), KeyPair()
+    biscuit, signer = Biscuit.from_base64(grant(), KEY), PrivateKey.random()
     source = BlockBuilder(f'team("x"); energy_uj(7); check if time($t), $t <= {END}')
-    block = biscuit.third_party_request().create_block(signer.private_key, source)
+    block = biscuit.third_party_request().create_block(signer, source)
     token = biscuit.append_third_party(signer.public_key, block).to_base64()
     token = attenuate(f'n(1); check if n(1), team("x") trusting {signer.public_key}', token=token)
     use(token)

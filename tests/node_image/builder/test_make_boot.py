@@ -69,6 +69,7 @@ with running_qemu(command, directory) as process:
     process.wait()
 """
     os.mkfifo(tmp_path / "pipe")
-    with subprocess.Popen([sys.executable, "-c", script, tmp_path]) as launcher:
+    tools = Path(boot_node.__file__).parent
+    with subprocess.Popen([sys.executable, "-c", script, tmp_path], cwd=tools) as launcher:
         assert (tmp_path / "pipe").read_bytes() == b""
     assert launcher.returncode == -signal.SIGKILL

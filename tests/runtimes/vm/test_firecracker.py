@@ -45,7 +45,8 @@ def timeout(limit_s=HANG_S):
 
 @pytest.fixture(scope="module")
 def sandbox():
-    return (*checked_bubblewrap(), "--ro-bind", sys.base_prefix, sys.base_prefix)
+    prefix = str(Path(sys.base_prefix).resolve())
+    return (*checked_bubblewrap(), "--ro-bind", prefix, prefix)
 
 
 @pytest.fixture(scope="module")

@@ -105,6 +105,7 @@ class Job:
                 continue
             is_budget = (subcommand, name) == ("run", "funds")
             flag = "--budget" if is_budget else f"--{name.replace('_', '-')}"
+            flag = "--on-exhausted" if name == "on_broke" else flag
             flags += [flag] if value is True else [flag, str(value)]
         return flags
 

@@ -9,6 +9,7 @@ import signal
 import sqlite3
 import sys
 import time
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -223,7 +224,7 @@ class CrashHarness(NodeProcess):
     def cut_power(self) -> None:
         """Simulates a power failure by discarding shared memory and unsynced audit data."""
         MeterFiles(self.state).close()
-        with sqlite3.connect(self.state / "node.db") as database:
+        with closing(sqlite3.connect(self.state / "node.db")) as database, database:
             waiting = database.execute("SELECT value FROM outbox ORDER BY key").fetchall()
         database.close()
         for value in reversed([json.loads(value) for (value,) in waiting]):
@@ -238,7 +239,7 @@ class CrashHarness(NodeProcess):
         self._collect_exits()
 
     def _collect_exits(self) -> None:
-        with sqlite3.connect(self.state / "node.db") as database:
+        with closing(sqlite3.connect(self.state / "node.db")) as database, database:
             for number, value in database.execute("SELECT key, value FROM ended").fetchall():
                 record = json.loads(value)["record"]
                 if (before := self._ended.get(number, record)) != record:
@@ -257,7 +258,7 @@ class CrashHarness(NodeProcess):
 
     def verify(self) -> int:
         """Checks ledger invariants from the files on disk; returns the paid result count."""
-        with sqlite3.connect(self.state / "node.db") as database:
+        with closing(sqlite3.connect(self.state / "node.db")) as database, database:
 
             def rows(table: str) -> dict[str, object]:
                 found = database.execute(f"SELECT key, value FROM {table}")

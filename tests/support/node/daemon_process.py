@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import signal
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -62,7 +63,7 @@ class DaemonProcess(NodeProcess):
 
     def credits(self) -> int:
         """Returns the sum of all balances in the stopped daemon's database."""
-        with sqlite3.connect(self.state / "node.db") as database:
+        with closing(sqlite3.connect(self.state / "node.db")) as database, database:
             rows = database.execute("SELECT value FROM balances").fetchall()
         database.close()
         return sum(json.loads(value) for (value,) in rows)
