@@ -484,7 +484,6 @@ fn unmetered_hook(state: &mut GuestState, call: CallHook) -> wasmtime::Result<()
 }
 
 /// Creates a guest's future. Nothing runs until it is first polled.
-#[must_use]
 pub fn start(pre: InstancePre<GuestState>, state: GuestState) -> GuestFuture {
     Box::pin(run(pre, state))
 }
