@@ -6,7 +6,7 @@ entry; `check` does a full recount.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal
+from typing import TYPE_CHECKING, Final, Literal, get_args
 
 import msgspec
 
@@ -74,16 +74,7 @@ class BalanceBook:
         self.needs_commit = False
         self._minted = 0
         self._balances: dict[Key, int] = dict.fromkeys(BUILTIN_BALANCES, 0)
-        self._totals: dict[BalanceClass, int] = {
-            "treasury": 0,
-            "account": 0,
-            "lease": 0,
-            "sponsor": 0,
-            "request": 0,
-            "fire": 0,
-            "commons": 0,
-            "expired": 0,
-        }
+        self._totals: dict[BalanceClass, int] = dict.fromkeys(get_args(BalanceClass.__value__), 0)
 
     @property
     def minted(self) -> int:
@@ -91,11 +82,7 @@ class BalanceBook:
         return self._minted
 
     def open(self, key: Key) -> None:
-        """Creates a balance of zero.
-
-        Raises:
-            LedgerError: MX1300 if it already exists.
-        """
+        """Creates a balance of zero, or raises `LedgerError` if it already exists."""
         if key in self._balances:
             raise LedgerError(f"{key[0]} {key[1]!r} already exists")
         self._balances[key] = 0
@@ -103,11 +90,7 @@ class BalanceBook:
             self.changed.add(key)
 
     def close(self, key: Key) -> None:
-        """Removes an empty balance.
-
-        Raises:
-            LedgerError: MX1300 if it is non-zero or does not exist.
-        """
+        """Removes a balance, or raises `LedgerError` if it is non-zero or does not exist."""
         if self.balance(key):
             raise LedgerError(
                 f"cannot close {key[0]} {key[1]!r}: {self.balance(key)} credits remain"
@@ -117,11 +100,7 @@ class BalanceBook:
             self.changed.add(key)
 
     def balance(self, key: Key) -> int:
-        """Returns a balance.
-
-        Raises:
-            LedgerError: MX1300 if it does not exist.
-        """
+        """Returns a balance, or raises `LedgerError` if it does not exist."""
         balance = self._balances.get(key)
         if balance is None:
             raise LedgerError(f"{key[0]} {key[1]!r} not found")
