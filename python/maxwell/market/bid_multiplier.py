@@ -115,7 +115,6 @@ class Quality:
         Args:
             bits_q32: the account's cumulative bits, in units of 2^-32.
             energy_uj: the cumulative energy of the account's processes, including `calls`.
-            calls: the account's model calls.
         """
         assert energy_uj >= self._last.energy_uj
         position = self._advance(energy_uj - self._last.energy_uj, calls)

@@ -34,7 +34,6 @@ class LineSplitter:
         Exhaust the iterator before consuming the next chunk.
 
         Args:
-            data: a chunk of the stream.
             after_gap: whether preceding data was dropped. The line spanning the gap is discarded.
         """
         if after_gap:

@@ -56,11 +56,9 @@ class LedgerLimits:
     """The `PayerLimits` of an account or grant in this node's ledger."""
 
     def __init__(self, ledger: Ledger, account: str, batch: str) -> None:
-        self._grants, self._daily, self._totals = (
-            ledger.grants,
-            ledger.daily_limits,
-            ledger.batch_totals,
-        )
+        self._grants = ledger.grants
+        self._daily = ledger.daily_limits
+        self._totals = ledger.batch_totals
         self._account, self._payer, self._batch = account, ledger.grants.payer_of(account), batch
 
     def remaining_microusd(self) -> Mapping[str, int | None]:

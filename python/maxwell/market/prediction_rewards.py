@@ -221,15 +221,15 @@ class QuestionBook:
 
     def hears_reports(self, process: int) -> bool:
         """Returns whether the process subscribes to a primality reward that still has funds."""
-        return any(self._can_pay(predicate) for predicate in self._predicates_of(process))
+        return any(self.can_pay(predicate) for predicate in self._predicates_of(process))
 
     def can_pay(self, question: Stream | Predicate) -> bool:
         """Returns whether the question's sponsor has unreserved credits."""
-        return self._can_pay(question)
+        return self._ledger.free_balance(question.sponsor) > 0
 
     def empty(self) -> frozenset[str]:
         """Returns the names of the prediction rewards whose sponsor cannot pay. O(rewards)."""
-        return frozenset(name for name, q in self._questions.items() if not self._can_pay(q))
+        return frozenset(name for name, q in self._questions.items() if not self.can_pay(q))
 
     def close_empty(self, process: int) -> list[int]:
         """Closes each of a process's text prediction rewards whose sponsor is out of funds.
@@ -239,7 +239,7 @@ class QuestionBook:
         closing = [
             number
             for number, stream in self.asked(process)
-            if (process, number) not in self._closed and not self._can_pay(stream)
+            if (process, number) not in self._closed and not self.can_pay(stream)
         ]
         self._closed.update((process, number) for number in closing)
         return closing
@@ -255,7 +255,6 @@ class QuestionBook:
         """Pays or charges a process for a block of text predictions that its worker has scored.
 
         Args:
-            process: the process that made the predictions.
             number: the question's index in the process's rewards.
             start: offset of the block in the stream.
             bits: the signed score, in units of 2^-32 bit.
@@ -289,8 +288,6 @@ class QuestionBook:
         `1000003 0.9`. The probability defaults to 1.
 
         Args:
-            process: the reporting process.
-            line: the reported line.
             staked: the credits deducted from the process's balance as collateral.
             now_ns: the current time on the run's clock.
             in_lease: whether the ledger already records the collateral, as it does for a command.
@@ -325,7 +322,7 @@ class QuestionBook:
         number, probability = _parse_claim(text)
         if not options.least <= number <= options.most:
             raise _ClaimRejected(f"not from {options.least} to {options.most}")
-        if not self._can_pay(predicate):
+        if not self.can_pay(predicate):
             raise _ClaimRejected("the sponsor's escrow is empty")
         if stake < stake_credits(predicate.kappa):
             raise _ClaimRejected("it came without its stake")
@@ -356,9 +353,6 @@ class QuestionBook:
         return [
             q for q in self._subscriptions.get(process, {}).values() if isinstance(q, Predicate)
         ]
-
-    def _can_pay(self, question: Stream | Predicate) -> bool:
-        return self._ledger.free_balance(question.sponsor) > 0
 
 
 def _parse_claim(text: str) -> tuple[int, int]:

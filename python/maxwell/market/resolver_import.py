@@ -52,11 +52,10 @@ def _import(name: str, base_dir: Path | None) -> ModuleType:
     if base_dir is None:
         return importlib.import_module(name)
     stem = base_dir.joinpath(*name.split("."))
-    for file in (stem.with_name(stem.name + ".py"), stem / "__init__.py"):
-        if file.is_file():
-            with _on_sys_path(base_dir):
-                return _load(file, name)
     with _on_sys_path(base_dir):
+        for file in (stem.with_name(stem.name + ".py"), stem / "__init__.py"):
+            if file.is_file():
+                return _load(file, name)
         return importlib.import_module(name)
 
 

@@ -75,7 +75,6 @@ class RewardBook:
     """Manages a fleet's rewards: subscriptions, result verification and payouts.
 
     Args:
-        rewards: the fleet's rewards.
         ledger: a ledger in which the sponsors are open.
         base_dir: the fleet file's directory, which is searched for `python:` modules.
         resolvers: overrides the configured resolvers by reward name, for callers that supply their
@@ -225,7 +224,7 @@ class RewardBook:
             )
         elif not self._queue.add(process, "report", len(line), iter((text,))):
             self._refuse_all(process, "report", text[:80], _QUEUE_FULL_REASON)
-        return self._take_payouts(process)
+        return self._payouts.pop(process, [])
 
     def on_output(
         self, process: ProcessId, stream: Literal["stdout", "stderr"], data: bytes
@@ -243,12 +242,12 @@ class RewardBook:
         else:
             self._gaps.add((process, stream))
             self._refuse_all(process, stream, "", _QUEUE_FULL_REASON)
-        return self._take_payouts(process)
+        return self._payouts.pop(process, [])
 
     def epoch(self) -> dict[ProcessId, list[Payout]]:
         """Verifies queued lines and returns the payouts by process. Call once per epoch."""
         self._queue.epoch()
-        return {process: self._take_payouts(process) for process in list(self._payouts)}
+        return {process: self._payouts.pop(process, []) for process in list(self._payouts)}
 
     def finish(self, process: ProcessId) -> list[Payout]:
         """Verifies queued and unterminated lines on exit. Call once, before closing the lease."""
@@ -260,7 +259,7 @@ class RewardBook:
             if splitter is not None and not left:
                 for line in splitter.finish():
                     self._judge(process, stream, line)
-        return self._take_payouts(process)
+        return self._payouts.pop(process, [])
 
     def is_open(self, process: ProcessId) -> bool:
         """Returns whether any reward of the process can still pay."""
@@ -294,9 +293,6 @@ class RewardBook:
 
     def _can_pay(self, reward: _Reward) -> bool:
         return self._ledger.free_balance(reward.config.sponsor) > 0
-
-    def _take_payouts(self, process: ProcessId) -> list[Payout]:
-        return self._payouts.pop(process, [])
 
     def _judge(self, process: ProcessId, stream: Stream, line: str) -> None:
         if process in self._forwarded:

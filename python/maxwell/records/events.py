@@ -144,7 +144,7 @@ class EventLog:
         self, path: Path, *, file_bytes_max: int = FILE_BYTES_MAX, sink: Sink | None = None
     ) -> None:
         assert file_bytes_max > 0
-        self._path = path
+        self.path: Final = path
         self._sink: Sink | None = sink if sink is not None else _create(path)
         self._bytes_max = file_bytes_max
         self._bulky_bytes_max = file_bytes_max - file_bytes_max // 8
@@ -154,10 +154,6 @@ class EventLog:
         self._file_bytes = 0
         self._lost_events = 0
         self._failure: str | None = None
-
-    @property
-    def path(self) -> Path:
-        return self._path
 
     def write(self, event: str, t_ns: int, **fields: object) -> None:
         """Buffers an event. The buffer is flushed every `FLUSH_NS` and on `close`.
@@ -343,11 +339,7 @@ def _converted_keys(keys: tuple[str, ...], types: tuple[type, ...]) -> tuple[lis
 
 
 def _create(path: Path) -> Sink:
-    """Opens the log file for unbuffered writing.
-
-    Raises:
-        ConfigError: the directory is missing or read-only, or the disk is full.
-    """
+    """Opens the log file for unbuffered writing, or raises `ConfigError`."""
     try:
         return path.open("wb", buffering=0)
     except OSError as error:

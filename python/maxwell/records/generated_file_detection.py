@@ -72,22 +72,20 @@ class _ProcessName(msgspec.Struct):
     name: str
 
 
-class _Report(msgspec.Struct):
+class _Document(msgspec.Struct):
     schema: str
+
+
+class _Report(_Document):
     processes: list[_ProcessName]
 
 
-class _Race(msgspec.Struct):
-    schema: str
+class _Race(_Document):
     trials: list[_ProcessName]
 
 
 class _RunStartedEvent(msgspec.Struct):
     fleet: list[str]
-
-
-class _LabResults(msgspec.Struct):
-    schema: str
 
 
 class _UnrecognizedFile(Exception):
@@ -173,11 +171,7 @@ def check_files(directory: Path, names: Iterable[str], *, what: str) -> None:
 
 
 def raise_unrecognized(directory: Path, unrecognized: dict[str, str], *, what: str) -> NoReturn:
-    """Raises an error that lists the unrecognized files in a directory.
-
-    Raises:
-        ConfigError: MX1020, always.
-    """
+    """Raises the `ConfigError` MX1020, which lists the unrecognized files in a directory."""
     shown = [f"{name!r} ({why})" for name, why in list(unrecognized.items())[:LISTED_FILES_MAX]]
     more = len(unrecognized) - len(shown)
     listed = ", ".join(shown) + (f" and {more:,} more" if more else "")
@@ -274,33 +268,29 @@ def _check_events(path: Path) -> set[str] | None:
         return set()
 
 
-def _check_report(path: Path) -> set[str] | None:
+def _read_json[T: _Document](path: Path, type_: type[T], what: str, *, kind: str, prefix: str) -> T:
+    """Decodes a file whose schema starts with `prefix`. `what` and `kind` name it in errors."""
     try:
-        report = msgspec.json.decode(_head(path, REPORT_BYTES_MAX), type=_Report)
+        document = msgspec.json.decode(_head(path, REPORT_BYTES_MAX), type=type_)
     except msgspec.MsgspecError, ValueError:
-        raise _UnrecognizedFile("not a Maxwell report") from None
-    if not report.schema.startswith("maxwell.report/"):
-        raise _UnrecognizedFile(f"unknown report schema {report.schema!r}")
+        raise _UnrecognizedFile(f"not {what}") from None
+    if not document.schema.startswith(prefix):
+        raise _UnrecognizedFile(f"unknown {kind} schema {document.schema!r}")
+    return document
+
+
+def _check_report(path: Path) -> set[str] | None:
+    report = _read_json(path, _Report, "a Maxwell report", kind="report", prefix="maxwell.report/")
     return {process.name for process in report.processes}
 
 
 def _check_race(path: Path) -> set[str] | None:
-    try:
-        race = msgspec.json.decode(_head(path, REPORT_BYTES_MAX), type=_Race)
-    except msgspec.MsgspecError, ValueError:
-        raise _UnrecognizedFile("not the result of a race") from None
-    if not race.schema.startswith("maxwell.race/"):
-        raise _UnrecognizedFile(f"unknown race schema {race.schema!r}")
+    race = _read_json(path, _Race, "the result of a race", kind="race", prefix="maxwell.race/")
     return {trial.name + suffix for trial in race.trials for suffix in ("", "-judge")}
 
 
 def _check_lab_results(path: Path) -> None:
-    try:
-        results = msgspec.json.decode(_head(path, REPORT_BYTES_MAX), type=_LabResults)
-    except msgspec.MsgspecError, ValueError:
-        raise _UnrecognizedFile("not experiment results") from None
-    if not results.schema.startswith("maxwell.lab."):
-        raise _UnrecognizedFile(f"unknown results schema {results.schema!r}")
+    _read_json(path, _Document, "experiment results", kind="results", prefix="maxwell.lab.")
 
 
 def _check_signed(path: Path) -> None:

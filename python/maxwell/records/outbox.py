@@ -37,8 +37,6 @@ class Outbox:
     """Retains audit log chunks in the database until they are synced to the segment files.
 
     Args:
-        table: stores the pending chunks.
-        files: writes the segment files.
         warn: called when writes start failing and when they recover.
         executor: runs fsync, which may be slow, in the background.
     """
@@ -55,8 +53,9 @@ class Outbox:
         self._files = files
         self._warn = warn
         self._executor = executor or ThreadPoolExecutor(1, "maxwell-records")
-        self._chunks = table.load()
-        self._next = max(self._chunks, default=0) + 1
+        self.chunks: Final = table.load()
+        """The chunks not yet synced to the segment files, in order."""
+        self._next = max(self.chunks, default=0) + 1
         self._committed = self._last_signed()
         """Key of the last signed chunk committed to the database."""
         self._written = 0
@@ -70,32 +69,27 @@ class Outbox:
         """Whether the segment was deleted externally, so pending chunks cannot be appended."""
 
     @property
-    def chunks(self) -> dict[int, LogChunk]:
-        """The chunks not yet synced to the segment files, in order."""
-        return self._chunks
-
-    @property
     def backlog_bytes(self) -> int:
         """Size of the chunks not yet written to the segment files."""
-        return sum(chunk.size for key, chunk in self._chunks.items() if key > self._written)
+        return sum(chunk.size for key, chunk in self.chunks.items() if key > self._written)
 
     def put(self, chunk: LogChunk) -> int:
         """Adds a chunk and returns its key. The chunk may be modified until it is signed."""
         key = self._next
         self._next += 1
-        self._chunks[key] = self._table[key] = chunk
+        self.chunks[key] = self._table[key] = chunk
         return key
 
     def mark_changed(self, key: int) -> None:
         """Saves a modified chunk to the database."""
-        self._table[key] = self._chunks[key]
+        self._table[key] = self.chunks[key]
 
     def drop(self, key: int) -> None:
-        del self._chunks[key], self._table[key]
+        del self.chunks[key], self._table[key]
 
     def unwritten(self) -> list[int]:
         """Returns the keys of signed chunks not yet written to the segment files."""
-        chunks = self._chunks.items()
+        chunks = self.chunks.items()
         return [key for key, chunk in chunks if key > self._written and chunk.is_signed]
 
     def on_commit(self) -> None:
@@ -110,7 +104,7 @@ class Outbox:
         Also deletes from the database the chunks that an earlier fsync made durable.
         """
         self._poll_sync()
-        for key, chunk in list(self._chunks.items()):
+        for key, chunk in list(self.chunks.items()):
             if key <= self._written:
                 continue
             if key > self._committed:
@@ -125,13 +119,13 @@ class Outbox:
         if self.failure is not None:
             self.failure = None
             self._warn("the audit log is writable again; no records were lost")
-        waiting = [key for key in self._chunks if self._syncing < key <= self._written]
-        size = sum(self._chunks[key].size for key in waiting)
+        waiting = [key for key in self.chunks if self._syncing < key <= self._written]
+        size = sum(self.chunks[key].size for key in waiting)
         if self._sync is None and (len(waiting) >= SYNC_CHUNKS or size >= SYNC_BYTES):
             self._begin_sync()
 
     def _last_signed(self) -> int:
-        return next((key for key, chunk in reversed(self._chunks.items()) if chunk.is_signed), 0)
+        return next((key for key, chunk in reversed(self.chunks.items()) if chunk.is_signed), 0)
 
     def _begin_sync(self) -> None:
         self._syncing = self._written
@@ -148,7 +142,7 @@ class Outbox:
                 raise error
             self._fail(error)
             return
-        for key in [key for key in self._chunks if key <= self._syncing]:
+        for key in [key for key in self.chunks if key <= self._syncing]:
             self.drop(key)
 
     def _fail(self, error: OSError) -> None:

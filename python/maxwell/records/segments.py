@@ -186,9 +186,7 @@ def prune_segments(
 
     Args:
         directory: the records directory.
-        retention: the retention policy.
         current: the first segment still being written. It and later segments are never deleted.
-        clock: the node's clock.
     """
     with suppress(OSError):
         for name in os.listdir(directory):

@@ -82,8 +82,6 @@ def audit_records(
     """Verifies a node's records and adds the passed checks to `audit`.
 
     Args:
-        directory: the records directory.
-        audit: receives the results.
         key: the expected public key; None trusts the key in the records.
         since: a checkpoint from an earlier audit. History up to it must be unchanged.
 

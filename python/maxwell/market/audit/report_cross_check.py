@@ -8,7 +8,7 @@ import msgspec
 
 from maxwell.errors import BadReceipt, MaxwellError
 from maxwell.market.receipts.fields import COMPONENTS, GPU, REPLIES
-from maxwell.market.receipts.statements import CREDIT_KEYS
+from maxwell.market.receipts.log_segment_signatures import LEDGER_TOTAL_KEYS
 from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.reply_record import ReplyRecord
 from maxwell.records.report_json import report_from_json
@@ -158,7 +158,7 @@ def check_report(
     ):
         _require(what, stated, signed)
     for name in record.credits.__struct_fields__:
-        if name in CREDIT_KEYS.values():
+        if name in LEDGER_TOTAL_KEYS.values():
             _require(f"credits.{name}", getattr(record.credits, name), summary.credits[name])
     for name in record.energy.__struct_fields__:
         _require(f"energy_uj.{name}", getattr(record.energy, name), summary.energy[name])

@@ -93,10 +93,8 @@ class SupplyAuditor:
             BadReceipt: MX1612 if too many credits were minted.
         """
         if is_first and allowed is not None:
-            self._allowed, self._last = (
-                MintLimits(0, 0, allowed.t_ns),
-                MintSnapshot(0, allowed.t_ns),
-            )
+            self._allowed = MintLimits(0, 0, allowed.t_ns)
+            self._last = MintSnapshot(0, allowed.t_ns)
         before = self._allowed
         if before is None:
             self._last = None  # Unknown limits applied after that snapshot.

@@ -139,11 +139,10 @@ class GrantAuditor:
             self._incomplete |= self._open.keys() | found.keys()
         for grant, segment_usage in found.items():
             usage = self._open.setdefault(grant, GrantUsage())
-            if segment_usage.granted is not None and usage.granted is not None:
-                raise BadReceipt(f"{what}: {grant} was created twice", code=CODE)
-            usage.granted = (
-                usage.granted if segment_usage.granted is None else segment_usage.granted
-            )
+            if segment_usage.granted is not None:
+                if usage.granted is not None:
+                    raise BadReceipt(f"{what}: {grant} was created twice", code=CODE)
+                usage.granted = segment_usage.granted
             if segment_usage.is_moved:
                 self._incomplete.add(grant)
             if usage.granted is not None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NoReturn
 
 import msgspec
 
@@ -68,7 +68,7 @@ class LedgerSnapshot(msgspec.Struct, frozen=True):
             BadReceipt: MX1612 if they were not.
         """
         if self.unaccounted != before.unaccounted:
-            raise_not_conserved(
+            _raise_not_conserved(
                 self.what, "burned credits without a receipt", self.unaccounted, before.unaccounted
             )
         for name, previous, actual in (
@@ -77,7 +77,7 @@ class LedgerSnapshot(msgspec.Struct, frozen=True):
             ("direct payments by accounts", before.calls, self.calls),
         ):
             if actual < previous:
-                raise_not_conserved(self.what, name, actual, previous)
+                _raise_not_conserved(self.what, name, actual, previous)
 
 
 class SegmentBoundary(msgspec.Struct):
@@ -132,8 +132,6 @@ def read_segment(
     """Verifies one segment of a node's records. Violations are returned, not raised.
 
     Args:
-        directory: the records directory.
-        number: the segment number.
         key: the expected public key; None trusts the key in the segment.
         since: a checkpoint from an earlier audit to look for.
     """
@@ -210,7 +208,6 @@ class SegmentVerifier(Verifier):
 
     Args:
         result: receives the results.
-        events: the segment's event reader.
         key: see `Verifier`.
         checkpoint_hash: the hash of a checkpoint statement to look for; empty if there is none.
         what: names the file in error messages.
@@ -306,10 +303,10 @@ def _check_ledger_totals(
     balances = sums[CREDITS.key_of("balance")]
     total = sum(books[part] for part in _PARTS)
     if books["minted"] != total:
-        raise_not_conserved(what, "minted credits", books["minted"], total)
+        _raise_not_conserved(what, "minted credits", books["minted"], total)
     # Credits reserved for requests count as balance in receipts, but as escrowed in the ledger.
     if not books["leased"] <= balances <= books["leased"] + books["escrowed"]:
-        raise_not_conserved(what, "leased credits", books["leased"], balances)
+        _raise_not_conserved(what, "leased credits", books["leased"], balances)
     return LedgerSnapshot(
         what=what,
         minted=books["minted"],
@@ -319,12 +316,7 @@ def _check_ledger_totals(
     )
 
 
-def raise_not_conserved(what: str, name: str, stated: int, actual: int) -> None:
-    """Raises a conservation error for a mismatched credit total.
-
-    Raises:
-        BadReceipt: MX1612, always.
-    """
+def _raise_not_conserved(what: str, name: str, stated: int, actual: int) -> NoReturn:
     raise BadReceipt(
         f"{what}: not conserved: {name}: expected {actual}, found {stated}", code=SUMS_CODE
     )

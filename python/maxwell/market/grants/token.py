@@ -198,7 +198,6 @@ def read_grant(text: str, mint: str | None = None) -> Grant:
     """Parses a grant token and verifies the signature of every block.
 
     Args:
-        text: the encoded token.
         mint: the expected issuer's public key; None trusts the issuer named in the token.
 
     Raises:
@@ -242,7 +241,6 @@ class Token:
     """A grant token whose signatures have been verified.
 
     Args:
-        text: the encoded token.
         mint: the expected issuer's public key; None trusts the issuer named in the token.
 
     Attributes:

@@ -8,7 +8,6 @@ conflicting statements prove the change to a third party, because the node signe
 from __future__ import annotations
 
 import base64
-import binascii
 from hashlib import sha256
 from typing import Final, NamedTuple
 
@@ -46,7 +45,7 @@ def read_checkpoint(text: str) -> Checkpoint:
         if prefix != PREFIX or not number.isdecimal():
             raise ValueError(text)
         return Checkpoint(int(number), base64.b64decode(statement, b"-_", validate=True))
-    except (ValueError, binascii.Error) as error:
+    except ValueError as error:
         raise ConfigError(
             f"invalid checkpoint {text[:40]!r}",
             code="MX1002",

@@ -4,6 +4,8 @@ A run writes one receipt file, whereas a daemon writes a sequence of hash-linked
 starts with a signed header and ends with a seal (a signed closing record). The header summarizes
 the earlier history, so each segment can be verified on its own. See docs/reference/run-files.md for
 the files and docs/reference/receipts.md for the structures.
+
+The readers raise `BadReceipt`: MX1602 for malformed data, and MX1603 for a seal of another version.
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ LEDGER_TOTAL_KEYS: Final = {
     7: "expired",
     8: "income",
 }
-"""The CBOR keys of the ledger's credit totals, also used in a run's summary."""
+"""The CBOR keys of the ledger's credit totals. `income` is basic income paid from the commons."""
 
 CreditTotals = dict[int, int]
 """Credit totals over several processes' latest receipts, by `credits` field key."""
@@ -135,11 +137,7 @@ class Seal(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_segment_header(value: Value, *, what: str) -> SegmentHeader:
-    """Parses the segment header of an opening statement.
-
-    Raises:
-        BadReceipt: MX1602 if it is malformed.
-    """
+    """Parses the segment header of an opening statement."""
     fields = _map(value, what)
     return SegmentHeader(
         number=unsigned(fields, 0, what=what),
@@ -154,11 +152,7 @@ def read_segment_header(value: Value, *, what: str) -> SegmentHeader:
 
 
 def read_batch_state(value: Value, *, what: str) -> BatchState:
-    """Parses the event log position and ledger totals of a batch.
-
-    Raises:
-        BadReceipt: MX1602 if they are malformed.
-    """
+    """Parses the event log position and ledger totals of a batch."""
     fields = _map(value, what)
     books = None
     if 2 in fields:
@@ -173,11 +167,7 @@ def read_batch_state(value: Value, *, what: str) -> BatchState:
 
 
 def read_seal(payload: bytes, *, what: str) -> Seal:
-    """Parses the CBOR payload of the signed record that closes an audit log segment.
-
-    Raises:
-        BadReceipt: MX1602 or MX1603.
-    """
+    """Parses the CBOR payload of the signed record that closes an audit log segment."""
     fields = _map(decode(payload, what=what), what)
     check_version(fields.get(0), what=what)
     if fields.get(1) != SEAL or not isinstance(fields.get(9), bool):

@@ -20,17 +20,19 @@ def leaf_hash(data: bytes) -> bytes:
     return sha256(_LEAF + data).digest()
 
 
+def _level_above(level: list[bytes]) -> list[bytes]:
+    """Promotes an unpaired last node, which keeps the largest power-of-two subtree on the left."""
+    paired = [sha256(_NODE + level[i] + level[i + 1]).digest() for i in range(0, len(level) - 1, 2)]
+    return paired + level[len(paired) * 2 :]
+
+
 def merkle_root(leaves: Sequence[bytes]) -> bytes:
     """Returns the Merkle root of the leaf hashes. An empty tree hashes the empty string."""
     if not leaves:
         return sha256().digest()
     level = list(leaves)
     while len(level) > 1:
-        # Promote an unpaired last node, which keeps the largest power-of-two subtree on the left.
-        paired = [
-            sha256(_NODE + level[i] + level[i + 1]).digest() for i in range(0, len(level) - 1, 2)
-        ]
-        level = paired + level[len(paired) * 2 :]
+        level = _level_above(level)
     return level[0]
 
 
@@ -41,10 +43,7 @@ def inclusion_path(leaves: Sequence[bytes], index: int) -> list[bytes]:
         sibling = index ^ 1
         if sibling < len(level):
             path.append(level[sibling])
-        paired = [
-            sha256(_NODE + level[i] + level[i + 1]).digest() for i in range(0, len(level) - 1, 2)
-        ]
-        level = paired + level[len(paired) * 2 :]
+        level = _level_above(level)
         index //= 2
     return path
 

@@ -225,7 +225,6 @@ class NodeReceiptWriter:
 
         Args:
             process: a process registered with `start_chain`.
-            t_ns: the current time.
             figures: values by component and field key, in ascending key order.
             ending: the process's outcome, if this is its final receipt.
         """

@@ -258,11 +258,7 @@ def _is_field_value(value: Value) -> bool:
 
 
 def unsigned(fields: Mapping[int, Value], key: int, *, what: str) -> int:
-    """Reads an unsigned integer from a CBOR map.
-
-    Raises:
-        BadReceipt: MX1602 if the value is missing or has the wrong type.
-    """
+    """Reads an unsigned integer from a CBOR map, or raises `BadReceipt` (MX1602)."""
     value = fields.get(key)
     if not _is_unsigned(value):
         raise BadReceipt(f"{what}: key {key} must be an unsigned integer", code="MX1602")
@@ -270,11 +266,7 @@ def unsigned(fields: Mapping[int, Value], key: int, *, what: str) -> int:
 
 
 def text(fields: Mapping[int, Value], key: int, *, what: str) -> str:
-    """Reads a text string from a CBOR map.
-
-    Raises:
-        BadReceipt: MX1602 if the value is missing or has the wrong type.
-    """
+    """Reads a text string from a CBOR map, or raises `BadReceipt` (MX1602)."""
     value = fields.get(key)
     if not isinstance(value, str):
         raise BadReceipt(f"{what}: key {key} must be a text string", code="MX1602")
@@ -282,11 +274,7 @@ def text(fields: Mapping[int, Value], key: int, *, what: str) -> str:
 
 
 def byte_string(fields: Mapping[int, Value], key: int, *, what: str, size: int) -> bytes:
-    """Reads a byte string of exactly `size` bytes from a CBOR map.
-
-    Raises:
-        BadReceipt: MX1602 if the value is missing or has the wrong type or length.
-    """
+    """Reads a string of exactly `size` bytes from a CBOR map, or raises `BadReceipt` (MX1602)."""
     value = fields.get(key)
     if not isinstance(value, bytes) or len(value) != size:
         raise BadReceipt(f"{what}: key {key} must be a string of {size} bytes", code="MX1602")

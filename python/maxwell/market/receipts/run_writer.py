@@ -15,6 +15,7 @@ import msgspec
 
 from maxwell.market.receipts.chain import ReceiptChain
 from maxwell.market.receipts.fields import CREDITS
+from maxwell.market.receipts.log_segment_signatures import add_credits, zero_totals
 from maxwell.market.receipts.merkle import merkle_root
 from maxwell.market.receipts.statements import Batch, ChainHead, Summary
 from maxwell.market.receipts.store import BATCH_RECEIPTS_MAX
@@ -129,11 +130,9 @@ class RunReceiptWriter:
 
     def summary(self, totals: Totals, *, report_hash: bytes, events_hash: bytes | None) -> bytes:
         """Returns the signed summary; call after the last `seal`."""
-        sums = {field.key: 0 for field in CREDITS.fields}
+        sums = zero_totals()
         for credits in self._credits.values():
-            for key in sums:
-                value = credits.get(key, 0)
-                sums[key] += value if isinstance(value, int) else 0
+            add_credits(sums, {CREDITS.key: credits})
         summary = Summary(
             run_id=self.run_id,
             public_key=self._signer.public_key,

@@ -125,17 +125,16 @@ def verify_standalone(data: bytes, *, key: bytes | None, what: str) -> Standalon
     fields: list[Value] = value if isinstance(value, list) else []
     if len(fields) != 6 or fields[0] != MAGIC:
         raise BadReceipt(f"{what}: invalid standalone receipt", code="MX1602")
-    _, opening_, batch_, index, path_, raw = fields
-    path = [entry for entry in path_ if _is_hash(entry)] if isinstance(path_, list) else None
+    _, opening_, batch_, index, path, raw = fields
+    entries = path if isinstance(path, list) else [None]
+    hashes = [one for one in entries if isinstance(one, bytes) and len(one) == HASH_BYTES]
     if (
         not isinstance(opening_, bytes)
         or not isinstance(batch_, bytes)
         or not isinstance(index, int)
         or isinstance(index, bool)
-        or path is None
-        or not isinstance(path_, list)
-        or len(path) != len(path_)
-        or len(path) > PATH_MAX
+        or len(hashes) != len(entries)
+        or len(hashes) > PATH_MAX
         or not isinstance(raw, bytes)
     ):
         raise BadReceipt(f"{what}: expected a receipt with an inclusion path", code="MX1602")
@@ -147,7 +146,6 @@ def verify_standalone(data: bytes, *, key: bytes | None, what: str) -> Standalon
         raise BadReceipt(
             f"{what}: the batch and opening statement belong to different runs", code="MX1609"
         )
-    hashes = [entry for entry in path if isinstance(entry, bytes)]
     if root_from_path(leaf_hash(raw), index, batch.size, hashes) != batch.root:
         raise BadReceipt(
             f"{what}: invalid inclusion proof for receipt {index} of batch {batch.number}",
@@ -156,7 +154,3 @@ def verify_standalone(data: bytes, *, key: bytes | None, what: str) -> Standalon
     receipt = decode_receipt(raw, what=what)
     check_sums(receipt, what=what)
     return StandaloneReceipt(opening=opening, batch=batch, receipt=receipt)
-
-
-def _is_hash(value: Value) -> bool:
-    return isinstance(value, bytes) and len(value) == HASH_BYTES

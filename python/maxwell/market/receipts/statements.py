@@ -2,6 +2,8 @@
 
 Each payload is a CBOR map with unsigned keys. Key 0 is the version. Key 1 is the kind, which
 prevents substituting one kind of statement for another.
+
+The readers raise `BadReceipt`: MX1602 for a malformed payload, and MX1603 for another version.
 """
 
 from __future__ import annotations
@@ -45,8 +47,6 @@ _KINDS: Final = {
     RESULTS: "results",
 }
 
-CREDIT_KEYS: Final = LEDGER_TOTAL_KEYS
-"""The CBOR keys of a summary's credit totals. `income` is basic income paid from the commons."""
 ENERGY_KEYS: Final = {
     1: "metered",
     2: "processes",
@@ -188,7 +188,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
                 7: self.last,
                 8: self.receipts,
                 9: heads,
-                10: {key: self.credits[name] for key, name in CREDIT_KEYS.items()},
+                10: {key: self.credits[name] for key, name in LEDGER_TOTAL_KEYS.items()},
                 11: {key: self.energy[name] for key, name in ENERGY_KEYS.items()},
                 12: self.provenance,
                 13: dict(sorted(self.sums.items())),
@@ -203,11 +203,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_opening(payload: bytes, *, what: str) -> Opening:
-    """Parses the CBOR payload of a receipt file's signed header, which holds the run parameters.
-
-    Raises:
-        BadReceipt: MX1602 or MX1603.
-    """
+    """Parses the CBOR payload of a receipt file's signed header, which holds the run parameters."""
     fields = statement_fields(payload, OPENING, what)
     return Opening(
         public_key=byte_string(fields, 2, what=what, size=KEY_BYTES),
@@ -225,11 +221,7 @@ def read_opening(payload: bytes, *, what: str) -> Opening:
 
 
 def read_batch(payload: bytes, *, what: str) -> Batch:
-    """Parses the CBOR payload of the signed statement that covers a batch of receipts.
-
-    Raises:
-        BadReceipt: MX1602 or MX1603.
-    """
+    """Parses the CBOR payload of the signed statement that covers a batch of receipts."""
     fields = statement_fields(payload, BATCH, what)
     return Batch(
         run_id=byte_string(fields, 2, what=what, size=HASH_BYTES),
@@ -243,11 +235,7 @@ def read_batch(payload: bytes, *, what: str) -> Batch:
 
 
 def read_summary(payload: bytes, *, what: str) -> Summary:
-    """Parses the CBOR payload of a run's signed summary.
-
-    Raises:
-        BadReceipt: MX1602 or MX1603.
-    """
+    """Parses the CBOR payload of a run's signed summary."""
     fields = statement_fields(payload, SUMMARY, what)
     events = fields.get(19)
     return Summary(
@@ -259,7 +247,7 @@ def read_summary(payload: bytes, *, what: str) -> Summary:
         last=byte_string(fields, 7, what=what, size=HASH_BYTES),
         receipts=unsigned(fields, 8, what=what),
         heads=_heads(fields.get(9), what),
-        credits=_named(fields, 10, CREDIT_KEYS, what),
+        credits=_named(fields, 10, LEDGER_TOTAL_KEYS, what),
         energy=_named(fields, 11, ENERGY_KEYS, what),
         provenance=text(fields, 12, what=what),
         sums=_sums(fields, 13, what),
@@ -297,15 +285,10 @@ def _flag(fields: Mapping[int, Value], key: int, what: str) -> bool:
 
 
 def _heads(value: Value, what: str) -> tuple[ChainHead, ...]:
-    found: list[ChainHead] = []
-    for entry in value if isinstance(value, list) else [None]:
-        try:
-            found.append(msgspec.convert(entry, ChainHead))
-        except msgspec.ValidationError as error:
-            raise BadReceipt(
-                f"{what}: key 9 must be a list of chain heads", code="MX1602"
-            ) from error
-    return tuple(found)
+    try:
+        return msgspec.convert(value, tuple[ChainHead, ...])
+    except msgspec.ValidationError as error:
+        raise BadReceipt(f"{what}: key 9 must be a list of chain heads", code="MX1602") from error
 
 
 def _integers(fields: Mapping[int, Value], key: int, what: str) -> dict[int, int]:

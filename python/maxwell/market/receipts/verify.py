@@ -7,6 +7,7 @@ signing or the node signed incorrect values.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
@@ -231,19 +232,14 @@ class Verifier:
         no later receipt, it is taken from the run summary.
         """
         following: dict[int, bytes] = {}
-        try:
+        with suppress(BadReceipt):  # Only the first violation is reported, not later corruption.
             for later in read_items(data, what=self._what):
                 if later.offset <= item.offset:
                     continue
                 for raw in later.receipts:
                     receipt = decode_receipt(raw, what="")
                     following.setdefault(receipt.identity.process, receipt.previous)
-        except BadReceipt:
-            # Ignore later corruption: only the first violation is reported.
-            pass
-        for process, head in self._heads.items():
-            following.setdefault(process, head)
-        return following
+        return {**self._heads, **following}
 
 
 def _read_batch(payload: bytes, what: str, state: VerifiedState) -> Batch:

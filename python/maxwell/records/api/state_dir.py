@@ -97,7 +97,6 @@ class StateDirectory:
     """Creates a state directory with mode 0700 and locks it for one daemon.
 
     Args:
-        path: the directory.
         runtime: for the node of a run, an existing private directory for its socket and tokens.
 
     Raises:

@@ -120,14 +120,13 @@ def _expression_steps(ops: Expression, variable_size: int, bindings: int) -> tup
 
 
 def _closure_size(closure: Closure) -> int:
-    return len(closure.parameters) + sum(
-        _closure_size(op)
-        if isinstance(op, Closure)
-        else term_size(op)
-        if isinstance(op, Term)
-        else 1
-        for op in closure.body
-    )
+    size = len(closure.parameters)
+    for op in closure.body:
+        if isinstance(op, Closure):
+            size += _closure_size(op)
+        else:
+            size += term_size(op) if isinstance(op, Term) else 1
+    return size
 
 
 def _regex_steps(operand: Term | Closure | None, text_size: int) -> int:
