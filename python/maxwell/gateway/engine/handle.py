@@ -6,6 +6,10 @@
     for bill in gateway.close(): ...
 
 `start` only binds sockets, so it does not delay the command.
+
+A worker sends `Reserve` before each call and `Settle` after it. `CallAdmission` decides on the
+reservation, and its reply is delayed until the `PurseOwner` has stored it. A purse is a budget:
+number 0 is the job's, and the others are sub-budgets that the program has split off.
 """
 
 from __future__ import annotations
@@ -68,7 +72,7 @@ from maxwell.records.model_bill import Bill, CallRecord, CallStep
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from maxwell.gateway.engine.call_state import Call
     from maxwell.gateway.engine.funds.budget import Purse
@@ -101,7 +105,6 @@ class Gateway:
         purse: The budget that pays for calls. Charge other costs to it only from the thread that
             polls `process`.
         tariff: Tariff file path; defaults to `tariff_file`.
-        read_timeout_s: Provider read timeout.
         on_step: Called for each reservation, settlement and refusal.
         has_socket: Whether the program is sandboxed, with a Unix socket and no real keys.
         owner: Hooks for a shared or persisted budget.
@@ -214,7 +217,6 @@ class Gateway:
         The variables contain no real keys; use `without_keys` to remove inherited ones.
 
         Args:
-            environ: the program's environment.
             model_servers: addresses of the local servers whose CPU time calls pay for.
             core_power_mw: the power that converts CPU time to energy.
             transformers: registered models to serve at the OpenAI base URL.
@@ -381,13 +383,7 @@ class Gateway:
 
         if failed := list(filter(must_fail, self.calls.table.undecided())):
             self.calls.drop(failed)
-        replies, self._delayed_replies = self._delayed_replies, []
-        for reply in replies:
-            if (call := self._reserved_call(reply)) is not None and must_fail(call):
-                self._release_unsent(call)
-                failed.append(call)
-            else:
-                self._delayed_replies.append(reply)
+        failed += self._take_back(must_fail)
         for call in failed:
             self._send(Granted(call.request.id, "overdue", reason=_STOPPING))
         if failed:
@@ -701,12 +697,17 @@ class Gateway:
 
     def _requeue(self, selects: Callable[[Call], bool]) -> None:
         """Takes back the funds of some unsent calls, which then wait again."""
+        for call in self._take_back(selects):
+            self.calls.add(call.request)
+
+    def _take_back(self, selects: Callable[[Call], bool]) -> Iterator[Call]:
+        """Releases and yields some of the calls whose reservations await a commit."""
         replies, self._delayed_replies = self._delayed_replies, []
         for reply in replies:
             call = self._reserved_call(reply)
             if call is not None and selects(call):
                 self._release_unsent(call)
-                self.calls.add(call.request)
+                yield call
             else:
                 self._delayed_replies.append(reply)
 

@@ -262,8 +262,6 @@ def variables(
     """Returns the variables that point clients at the gateway.
 
     Args:
-        port: the gateway's port.
-        key: the gateway key.
         environ: the caller's variables.
         names: the configured providers. Programs often choose a provider by which key is set.
     """

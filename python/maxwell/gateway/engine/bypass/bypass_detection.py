@@ -177,7 +177,6 @@ def bypass_warnings(environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) 
 
     Args:
         environ: the command's environment after `without_replaced`; may hold the gateway's.
-        cwd: the command's working directory.
         argv: the command; `.env` files are also looked for next to the scripts that it names.
     """
     warnings: list[str] = []

@@ -59,7 +59,6 @@ class Withholding:
     Args:
         environ: its environment before the gateway changes it.
         cwd: its working directory; None for a sandbox, which masks files and blocks hosts itself.
-        argv: its command.
         projects: further directories whose `.env` files it may load.
 
     Attributes:

@@ -2,6 +2,10 @@
 
 A call is approved before it meets a rate limit, so that a denied offer costs it no turn. If it must
 then wait for the rate limit, it gives the funds back. It asks again once it has taken its turn.
+
+A lease is an amount that the payer has approved in advance. A call makes several offers, each from
+`least` to `most`. An optional one asks for more than the call needs. A trial is a call with a low
+output maximum, which needs only `enough` and is sent again if its reply is cut.
 """
 
 from __future__ import annotations

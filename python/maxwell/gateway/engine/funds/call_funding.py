@@ -1,4 +1,16 @@
-"""Reads a call's limits for the `gates`, joins the queues that they ask for, and reserves funds."""
+"""Reads a call's limits for the `gates`, joins the queues that they ask for, and reserves funds.
+
+The gates are pure, so they `Ask` for each fact that they lack, and `_answer` supplies it.
+
+Terms:
+    offer   one request for a call's funds, from `least` to `most`. An optional one asks for more
+            than the call needs, and must delay no other call.
+    share   a limit that other jobs draw on too. `own` funds are those under the job's limits alone.
+    pool    funds that the call competes for, with other jobs or with its job's other calls
+    trial   a call with a low output maximum, which is sent again if its reply is cut
+    payer   the node that holds the job's account, if that is another
+    soft    a limit that only stops new calls. An offer then has a `forecast` of its cost.
+"""
 
 from __future__ import annotations
 

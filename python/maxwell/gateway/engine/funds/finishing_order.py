@@ -6,6 +6,15 @@ funds cover a worst-case call of every conversation. Amounts are in any one unit
 
 No client says that a conversation has ended, so that is inferred from its last reply or from
 silence. Silence also ends every deadlock, and its cause is remembered so that it does not recur.
+
+Terms:
+    step        one reply. A conversation is idle between a reply and its next call.
+    first wave  the conversations that began before any made a second call: a harness's samples
+    child       a sub-agent, which began while its parent waited for a tool. The parent claims
+                its cost.
+    lock step   a program that starts no next step until every conversation has its reply, so
+                that holding one would stop all
+    least       the cost of a call's shortest useful reply; `worst` is its worst case
 """
 
 from __future__ import annotations

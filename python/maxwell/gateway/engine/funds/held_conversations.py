@@ -1,4 +1,11 @@
-"""Keeps the calls of one budget that wait for its other conversations to finish."""
+"""Keeps the calls of one budget that wait for its other conversations to finish.
+
+If a limit may not cover all conversations, it is better to finish some than to stop all halfway.
+`FinishingOrder` therefore lets each claim what it will probably still cost. A call is held if its
+claim does not fit beside the others, and the most advanced conversation is released first.
+
+A request for funds has a worst case (`most`), and the cost of its shortest useful reply (`least`).
+"""
 
 from __future__ import annotations
 
@@ -102,20 +109,15 @@ class HeldConversations:
             return True
         least = self._unit.measure(request.least)
         is_contended = self.order.may_hold and self.order.open_count > 1
-        if not is_contended:
-            return self._admit_without_limit(conversation, least)
-        funds = self._funds()
-        left = self._unit.funds_left(funds)
-        if left is None:
-            return self._admit_without_limit(conversation, least)
+        if not is_contended or (left := self._unit.funds_left(funds := self._funds())) is None:
+            # No limit matters, but a conversation that is already held waits for `release`.
+            return self.order.admits(conversation, funds=None, least=least, worst=1)
         worst = _worst_case(request.most, funds, left)
+        # An optional request asks for more than its call needs. Unless every conversation could
+        # have as much, it is denied, so that the order judges the call by its next, smaller one.
         if request.is_optional and not self.order.covers_all(left, worst):
-            return False  # The order must judge the conversation by what the call needs.
+            return False
         return self.order.admits(conversation, left, least, worst)
-
-    def _admit_without_limit(self, conversation: int, least: int) -> bool:
-        """Lets the conversation claim its funds. One that is already held waits for `release`."""
-        return self.order.admits(conversation, funds=None, least=least, worst=1)
 
     def hold(self, call: Call) -> None:
         """Keeps a call that was not admitted, for `release`."""

@@ -1,4 +1,10 @@
-"""One job's calls in the `RateScheduler`."""
+"""One job's calls in the `RateScheduler`.
+
+Each call has a place (`QueuedCall`) at its provider's limit. If the limit has no room, the call is
+held and bids for a turn, and its job pays the price above the reserve as a premium. A call that
+cannot wait any longer is overdue. Its place is then kept for the retry, as it is after a refusal
+by the provider, so that a retry does not start from the back of the queue.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Tells permanent refusals from rate limits that are worded alike, by how long they last."""
+"""Tells permanent refusals from rate limits that are worded alike, by how long they last.
+
+A `Doubt` is what else such a refusal may mean: exhausted `credit`, or a `size` that can never fit.
+"""
 
 from __future__ import annotations
 

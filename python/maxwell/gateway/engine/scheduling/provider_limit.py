@@ -1,4 +1,11 @@
-"""Learns the limits of one provider URL, key and model, and predicts whether a call fits."""
+"""Learns the limits of one provider URL, key and model, and predicts whether a call fits.
+
+A limit counts one of the `DIMENSIONS`, such as requests or tokens, and has one of three sources.
+It is stated in the tariff file, reported in response headers, or learned from refusals. A `Mark`
+is the state of a reported limit after a call, against which that call's headers are compared.
+A doubt is another possible meaning of a refusal: exhausted credit, or a call that can never fit.
+It is lasting once it has persisted for so long that one more refusal proves it.
+"""
 
 from __future__ import annotations
 

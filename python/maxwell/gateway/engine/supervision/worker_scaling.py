@@ -65,11 +65,7 @@ class _Worker(Protocol):
 
 
 class WorkerScaling:
-    """Spreads new jobs over the workers, adds one when all are full, and retires spare ones.
-
-    Args:
-        workers_max: the most workers to run.
-    """
+    """Spreads new jobs over the workers, adds one when all are full, and retires spare ones."""
 
     def __init__(self, workers_max: int) -> None:
         self.workers_max = workers_max

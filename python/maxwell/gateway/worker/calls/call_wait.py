@@ -1,4 +1,12 @@
-"""Bounds how long one call waits for the scheduler, over all of its attempts."""
+"""Bounds how long one call waits for the scheduler, over all of its attempts.
+
+A wait ends at `--model-wait-max`, or early enough for the reply to come within the client's
+timeout. A patient client has no such deadline, because `keep_alive` restarts its timeout. An open
+one already has the headers of a stream, so it can get an error only as an event.
+
+A trial is an attempt with a low output maximum, which is repeated if its reply is cut. A flex tier
+is a provider's cheaper and slower service.
+"""
 
 from __future__ import annotations
 

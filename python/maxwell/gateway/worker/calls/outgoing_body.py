@@ -1,4 +1,8 @@
-"""Chooses the settings that one attempt needs, and revises those that the provider rejects."""
+"""Chooses the settings that one attempt needs, and revises those that the provider rejects.
+
+The main one is the output maximum, `limit`, which keeps a reply within its reservation. A trial has
+a lower one, to leave funds or a rate limit to other calls, and is sent again if its reply is cut.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,15 @@
-"""Reserves funds for a model API call, forwards the request and bills the actual cost."""
+"""Reserves funds for a model API call, forwards the request and bills the actual cost.
+
+A call has one or more attempts, each with its own reservation. `Declined` starts the next one:
+
+- The provider has declined the request without charge, as at a rate limit.
+- The attempt was a trial, with a low output maximum to share funds, and its reply was cut.
+- A flex tier, the provider's cheaper and slower service, has failed it.
+
+A reply is therefore withheld from the client while it may yet be replaced. Each attempt is settled
+by the first of these that applies: its reported usage, no charge if the provider has done no work,
+an estimate if the provider has stopped, and otherwise its worst case.
+"""
 
 from __future__ import annotations
 
@@ -88,8 +99,6 @@ class PaidCall:
     """One billed model API call. `run` settles each reservation exactly once, even on failure.
 
     Args:
-        request: the client's HTTP request.
-        parsed: the parsed request body.
         probe_terms: rates to use for the reservation if the gateway itself initiates the call.
         is_limited: whether the call's budget has a limit.
         require_bound: set under a soft limit. If a hard one applies after all, it prepares the

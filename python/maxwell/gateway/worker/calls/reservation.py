@@ -2,6 +2,10 @@
 
 Each offer states its tier and whether it pays for cache markers. The markers, searches and output
 maximum of the request are chosen once an offer has been granted.
+
+An `immediate` offer does not wait for funds. A `tentative` one does, but may be told to offer
+again. Only the `final` one can be refused. A trial is an attempt with a low output maximum, which
+leaves funds to other calls. If its reply is cut at `cut_tokens`, the next attempt asks for more.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 A conversation is one branch of requests, unless a name joins several. Each request is continued at
 most once, so parallel branches never add to each other's counts, even if their text is the same.
+
+A step is the model's last action and its result, and its `Place` has the hashes of the opening
+message, the position, the action and the result. A request either repeats the previous step in its
+history, or has a `reference` to a response or conversation that the provider stores.
 """
 
 from __future__ import annotations

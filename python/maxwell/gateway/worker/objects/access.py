@@ -1,4 +1,9 @@
-"""Decides whether a holder's request may name its objects, and records those that it creates."""
+"""Decides whether a holder's request may name its objects, and records those that it creates.
+
+A holder pays with a grant, and shares the node's account at the provider with other holders. A
+`Record` names an object's owner, and the last day on which that must be remembered. An operator's
+job may also use objects that nobody owns. A local job, from the node's own machine, may use any.
+"""
 
 from __future__ import annotations
 

@@ -198,7 +198,6 @@ def parse_request(
     """Parses a request body.
 
     Args:
-        api: the endpoint's protocol adapter.
         data: the body as received.
         model: the name in the URL, if there is one.
         history: the messages in `data`, if they may stay encoded.

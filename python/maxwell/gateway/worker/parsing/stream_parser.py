@@ -34,18 +34,27 @@ class TooLong(Exception):
     """A stream event exceeds `EVENT_BYTES_MAX`."""
 
 
-class EventSplitter:
-    """Splits a stream into events, each with its terminator."""
-
-    def __init__(self, *, is_ndjson: bool = False) -> None:
-        self._end = _NEWLINE if is_ndjson else _END
+class _BufferingSplitter:
+    def __init__(self) -> None:
         self._buffer = bytearray()
-        self._searched = 0
 
     @property
     def is_between_events(self) -> bool:
         """Whether no part of an event is buffered."""
         return not self._buffer
+
+    def rest(self) -> bytes:
+        """Returns the buffered bytes of an incomplete event."""
+        return bytes(self._buffer)
+
+
+class EventSplitter(_BufferingSplitter):
+    """Splits a stream into events, each with its terminator."""
+
+    def __init__(self, *, is_ndjson: bool = False) -> None:
+        super().__init__()
+        self._end = _NEWLINE if is_ndjson else _END
+        self._searched = 0
 
     def feed(self, data: bytes) -> list[bytes]:
         """Buffers data and returns the complete events.
@@ -67,21 +76,9 @@ class EventSplitter:
             raise TooLong
         return events
 
-    def rest(self) -> bytes:
-        """Returns the buffered bytes of an incomplete event."""
-        return bytes(self._buffer)
 
-
-class MessageSplitter:
+class MessageSplitter(_BufferingSplitter):
     """Splits an AWS event stream into messages, each of which starts with its length."""
-
-    def __init__(self) -> None:
-        self._buffer = bytearray()
-
-    @property
-    def is_between_events(self) -> bool:
-        """Whether no part of a message is buffered."""
-        return not self._buffer
 
     def feed(self, data: bytes) -> list[bytes]:
         """Buffers data and returns the complete messages.
@@ -100,10 +97,6 @@ class MessageSplitter:
             messages.append(bytes(self._buffer[:size]))
             del self._buffer[:size]
         return messages
-
-    def rest(self) -> bytes:
-        """Returns the buffered bytes of an incomplete message."""
-        return bytes(self._buffer)
 
 
 type Splitter = EventSplitter | MessageSplitter

@@ -1,4 +1,9 @@
-"""Dispatches one job's requests, and holds all of the gateway's state for that job."""
+"""Dispatches one job's requests, and holds all of the gateway's state for that job.
+
+A route is billed (it has an `api`), free, or uncounted: its cost is unknown, so only some jobs may
+use it. Transformers are registered models that the gateway runs itself. A holder is a caller that
+pays with a grant, and so has no access to the rest of the node's account at the provider.
+"""
 
 from __future__ import annotations
 
@@ -306,17 +311,8 @@ class JobServer:
             )
             if error is not None:
                 return error
-        for model in parsed.models if needs_price else ():
-            terms = upstream.terms(model)
-            self._tariff.check_price(
-                terms,
-                model,
-                upstream.name,
-                upstream.address,
-                is_holder=self._setup.is_key_or_tenant,
-            )
-            if parsed.context and not self._setup.is_soft:
-                self._tariff.check_tier(terms, model, parsed.context, remedy(account, self._setup))
+        if needs_price:
+            self._check_prices(parsed, upstream, account)
         await add_earlier_output(route.api, parsed, upstream)
         if may_have_slots(upstream, parsed.model):
             await probe_slots(request, upstream)
@@ -358,6 +354,15 @@ class JobServer:
                 if conversation is not None and parsed.search and parsed.search.is_in_prompt:
                     await keep_searches(parsed, conversation)
                 return await call.run(account.purse, conversation)
+
+    def _check_prices(self, parsed: ModelRequest, upstream: Upstream, account: Account) -> None:
+        """Refuses a call whose model, or under a hard limit whose tier, has no known price."""
+        setup, is_holder = self._setup, self._setup.is_key_or_tenant
+        for model in parsed.models:
+            terms, provider = upstream.terms(model), upstream.name
+            self._tariff.check_price(terms, model, provider, upstream.address, is_holder=is_holder)
+            if parsed.context and not setup.is_soft:
+                self._tariff.check_tier(terms, model, parsed.context, remedy(account, setup))
 
     async def _check_objects(
         self, request: Request, route: Route, data: bytes
@@ -406,17 +411,17 @@ class JobServer:
             # A plain connection is cheap, and an idle one can occupy a local server's only thread.
             pool = self._tls_pool if provider.address.startswith("https:") else self._pool
             proxy = self._find_proxy(provider.address)
-            self._upstreams[name] = Upstream(
-                name, provider, pool, self._tariff, self._setup.read_timeout_s, proxy
-            )
-            self._upstreams[name].adds_markers = "cache" in self._setup.discounts
-            self._upstreams[name].wait_max_s = self._setup.wait_max_s
-            self._upstreams[name].may_soften = self._setup.may_soften
-            self._upstreams[name].is_offline = self._setup.replay.is_offline
-            self._upstreams[name].stops_billing = name in self._setup.cancelling
-            self._upstreams[name].buys_flex = "flex" in self._setup.discounts
-            self._upstreams[name].flex_patience_s = patience_s(self._setup.urgency_millis)
-            self._upstreams[name].flex_shortages = self._flex_shortages
+            setup = self._setup
+            upstream = Upstream(name, provider, pool, self._tariff, setup.read_timeout_s, proxy)
+            self._upstreams[name] = upstream
+            upstream.adds_markers = "cache" in setup.discounts
+            upstream.wait_max_s = setup.wait_max_s
+            upstream.may_soften = setup.may_soften
+            upstream.is_offline = setup.replay.is_offline
+            upstream.stops_billing = name in setup.cancelling
+            upstream.buys_flex = "flex" in setup.discounts
+            upstream.flex_patience_s = patience_s(setup.urgency_millis)
+            upstream.flex_shortages = self._flex_shortages
         return self._upstreams[name]
 
     def _registered_model(self, route: Route, name: str) -> str | None:

@@ -63,7 +63,6 @@ class Worker:
     """A process that runs jobs on one model. Implements `CpuMeter` for the call that uses it.
 
     Args:
-        model: the model to load.
         node_slot: the result of `acquire_slot`, which the process inherits.
 
     Raises:
