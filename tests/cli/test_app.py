@@ -48,7 +48,7 @@ def test_help_groups_subcommands_by_task(maxwell: Maxwell, words) -> None:
     assert [name for group in SUBCOMMAND_GROUPS.values() for name in group] == list(SUBCOMMANDS)
     sections = [" ".join(text.split()) for text in maxwell(*words).out.split("\n\n")]
     for heading, group in SUBCOMMAND_GROUPS.items():
-        rows = " ".join(f"{name} {s.help}" for name, s in group.items())
+        rows = " ".join(f"{name} {summary}" for name, summary in group.items())
         assert f"{heading}: {rows}" in sections
     assert "maxwell SUBCOMMAND -h" in sections[-1]
 

@@ -6,7 +6,7 @@ import errno
 import os
 import sys
 from importlib import import_module
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -38,162 +38,88 @@ ADDRESS_SPACE_CODES: Final = frozenset({"MX1401", "MX1901"})
 """Errors that an address-space limit can cause: a failed calibration and a missing resource."""
 
 
-class Subcommand(NamedTuple):
-    """A subcommand's module path and help summary, available without importing it."""
-
-    module: str
-    help: str
-
-
-SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
+SUBCOMMAND_GROUPS: Final[dict[str, dict[str, str]]] = {
     "Running workloads": {
-        "run": Subcommand(
-            "maxwell.cli.commands.run", "Run an agent, a batch of tasks or any program on a budget."
-        ),
-        "submit": Subcommand(
-            "maxwell.cli.commands.submit",
-            "Submit a job, a batch of tasks or a fleet file to a node.",
-        ),
-        "resume": Subcommand(
-            "maxwell.cli.commands.resume",
-            "Continue a batch, replace its judge, or resume paused jobs.",
-        ),
-        "retry": Subcommand(
-            "maxwell.cli.commands.retry", "Run the failed and cancelled tasks of a batch again."
-        ),
-        "race": Subcommand(
-            "maxwell.cli.commands.race", "Run many trials on one budget and find the best."
-        ),
-        "demo": Subcommand(
-            "maxwell.cli.commands.demo", "Run a six-second demo with the bundled samples."
-        ),
+        "run": "Run an agent, a batch of tasks or any program on a budget.",
+        "submit": "Submit a job, a batch of tasks or a fleet file to a node.",
+        "resume": "Continue a batch, replace its judge, or resume paused jobs.",
+        "retry": "Run the failed and cancelled tasks of a batch again.",
+        "race": "Run many trials on one budget and find the best.",
+        "demo": "Run a six-second demo with the bundled samples.",
     },
     "Managing jobs": {
-        "ps": Subcommand("maxwell.cli.commands.ps", "List the jobs and batches on a node."),
-        "top": Subcommand(
-            "maxwell.cli.commands.top", "Monitor and control a node's jobs interactively."
-        ),
-        "logs": Subcommand("maxwell.cli.commands.logs", "Print the output of a job."),
-        "calls": Subcommand(
-            "maxwell.cli.commands.calls", "List the model calls of a job or batch, with their cost."
-        ),
-        "cp": Subcommand("maxwell.cli.commands.cp", "Copy files to or from a running job."),
-        "why": Subcommand(
-            "maxwell.cli.commands.why",
-            "Explain a job's state and cost, or a batch's score and failures.",
-        ),
-        "exec": Subcommand("maxwell.cli.commands.exec", "Run a command inside a running job."),
-        "wait": Subcommand("maxwell.cli.commands.wait", "Wait for jobs or batches to end."),
-        "pause": Subcommand("maxwell.cli.commands.pause", "Pause jobs or batches."),
-        "kill": Subcommand(
-            "maxwell.cli.commands.kill",
-            "Kill jobs or batches, and refund their remaining balances.",
-        ),
-        "recover": Subcommand(
-            "maxwell.cli.commands.recover", "Recover the files that a VM could not copy back."
-        ),
-        "fund": Subcommand(
-            "maxwell.cli.commands.fund",
-            "Add energy to a job, or raise a job's or batch's dollar limit.",
-        ),
-        "bid": Subcommand(
-            "maxwell.cli.commands.bid", "Change a job's bid for CPU time and model calls."
-        ),
+        "ps": "List the jobs and batches on a node.",
+        "top": "Monitor and control a node's jobs interactively.",
+        "logs": "Print the output of a job.",
+        "calls": "List the model calls of a job or batch, with their cost.",
+        "cp": "Copy files to or from a running job.",
+        "why": "Explain a job's state and cost, or a batch's score and failures.",
+        "exec": "Run a command inside a running job.",
+        "wait": "Wait for jobs or batches to end.",
+        "pause": "Pause jobs or batches.",
+        "kill": "Kill jobs or batches, and refund their remaining balances.",
+        "recover": "Recover the files that a VM could not copy back.",
+        "fund": "Add energy to a job, or raise a job's or batch's dollar limit.",
+        "bid": "Change a job's bid for CPU time and model calls.",
     },
     "Operating nodes": {
-        "up": Subcommand(
-            "maxwell.cli.commands.up", "Start a node, the daemon that runs submitted jobs."
-        ),
-        "status": Subcommand("maxwell.cli.commands.status", "Show a node's status."),
-        "cluster": Subcommand("maxwell.cli.commands.cluster", "Set up the machines of a cluster."),
-        "node": Subcommand("maxwell.cli.commands.node", "List, drain and remove cluster nodes."),
-        "events": Subcommand("maxwell.cli.commands.events", "Show a node's events."),
-        "backup": Subcommand("maxwell.cli.commands.backup", "Back up a node's state database."),
-        "restore": Subcommand(
-            "maxwell.cli.commands.restore", "Restore a node's state database from a backup."
-        ),
+        "up": "Start a node, the daemon that runs submitted jobs.",
+        "status": "Show a node's status.",
+        "cluster": "Set up the machines of a cluster.",
+        "node": "List, drain and remove cluster nodes.",
+        "events": "Show a node's events.",
+        "backup": "Back up a node's state database.",
+        "restore": "Restore a node's state database from a backup.",
     },
     "Budgets and usage": {
-        "account": Subcommand(
-            "maxwell.cli.commands.account", "Manage the accounts that pay for a node's jobs."
-        ),
-        "grant": Subcommand(
-            "maxwell.cli.commands.grant",
-            "Manage tokens that delegate a budget of dollars or joules.",
-        ),
-        "prices": Subcommand(
-            "maxwell.cli.commands.prices", "Show or update the published prices of models."
-        ),
-        "report": Subcommand(
-            "maxwell.cli.commands.usage_report",
-            "Show or compare a batch's results, or show daily usage.",
-        ),
+        "account": "Manage the accounts that pay for a node's jobs.",
+        "grant": "Manage tokens that delegate a budget of dollars or joules.",
+        "prices": "Show or update the published prices of models.",
+        "report": "Show or compare a batch's results, or show daily usage.",
     },
     "Auditing": {
-        "audit": Subcommand(
-            "maxwell.cli.commands.audit", "Verify the signed records of a run or a node."
-        ),
-        "receipt": Subcommand("maxwell.cli.commands.receipt", "Verify, show and export receipts."),
-        "key": Subcommand(
-            "maxwell.cli.commands.signing_key", "Print the node's public signing key."
-        ),
+        "audit": "Verify the signed records of a run or a node.",
+        "receipt": "Verify, show and export receipts.",
+        "key": "Print the node's public signing key.",
     },
     "Inference proofs": {
-        "model": Subcommand(
-            "maxwell.cli.commands.model", "Register and inspect models for inference proofs."
-        ),
-        "prove": Subcommand(
-            "maxwell.cli.commands.prove", "Run a model on an input and write a proof of the result."
-        ),
-        "verify": Subcommand(
-            "maxwell.cli.commands.verify_proof", "Verify a proof without running the model."
-        ),
-        "replies": Subcommand(
-            "maxwell.cli.commands.replies", "Print the model replies that sponsors paid for."
-        ),
+        "model": "Register and inspect models for inference proofs.",
+        "prove": "Run a model on an input and write a proof of the result.",
+        "verify": "Verify a proof without running the model.",
+        "replies": "Print the model replies that sponsors paid for.",
     },
     "Writing workloads": {
-        "image": Subcommand(
-            "maxwell.cli.commands.image", "Manage VM images, or build a bootable node."
-        ),
-        "examples": Subcommand(
-            "maxwell.cli.commands.examples",
-            "List or copy the example agents, task lists and fleets.",
-        ),
-        "sdk": Subcommand(
-            "maxwell.cli.commands.sdk", "Print the directory of the C headers for Wasm guests."
-        ),
-        "guest": Subcommand(
-            "maxwell.cli.commands.guest",
-            "Read the budget, bid and report results from inside a job.",
-        ),
+        "image": "Manage VM images, or build a bootable node.",
+        "examples": "List or copy the example agents, task lists and fleets.",
+        "sdk": "Print the directory of the C headers for Wasm guests.",
+        "guest": "Read the budget, bid and report results from inside a job.",
     },
     "Diagnostics": {
-        "doctor": Subcommand(
-            "maxwell.cli.commands.doctor", "Check that this machine can run and meter jobs."
-        ),
-        "calibrate": Subcommand(
-            "maxwell.cli.commands.calibrate", "Measure this machine's energy or thermal constants."
-        ),
-        "heat": Subcommand(
-            "maxwell.cli.commands.heat", "Run a simulated heat node, or show its status."
-        ),
-        "lab": Subcommand(
-            "maxwell.cli.commands.lab", "Run scheduling, market and thermal experiments."
-        ),
+        "doctor": "Check that this machine can run and meter jobs.",
+        "calibrate": "Measure this machine's energy or thermal constants.",
+        "heat": "Run a simulated heat node, or show its status.",
+        "lab": "Run scheduling, market and thermal experiments.",
     },
     "Help": {
-        "docs": Subcommand("maxwell.cli.commands.docs", "Read the manual."),
-        "explain": Subcommand("maxwell.cli.commands.explain_error", "Explain an error code."),
-        "completion": Subcommand(
-            "maxwell.cli.commands.completion", "Print a shell completion script."
-        ),
+        "docs": "Read the manual.",
+        "explain": "Explain an error code.",
+        "completion": "Print a shell completion script.",
     },
 }
-"""Subcommands by their heading in `maxwell --help`. Each module defines `command`."""
+"""The summary of each subcommand, by its heading in `maxwell --help`.
+
+A subcommand is the `command` of the module of its name in `maxwell.cli.commands`, which is imported
+only when it runs. `_MODULES` has the modules with another name.
+"""
+_MODULES: Final = {
+    "report": "usage_report",
+    "key": "signing_key",
+    "verify": "verify_proof",
+    "explain": "explain_error",
+}
 
 SUBCOMMANDS: Final = {
-    name: subcommand for group in SUBCOMMAND_GROUPS.values() for name, subcommand in group.items()
+    name: summary for group in SUBCOMMAND_GROUPS.values() for name, summary in group.items()
 }
 
 _MOST_USED: Final = {
@@ -227,10 +153,9 @@ class LazyGroup(TwoLevelHelp, click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         del ctx
-        subcommand = SUBCOMMANDS.get(cmd_name)
-        if subcommand is None:
+        if cmd_name not in SUBCOMMANDS:
             return None
-        command = import_module(subcommand.module).command
+        command = import_module(f"maxwell.cli.commands.{_MODULES.get(cmd_name, cmd_name)}").command
         assert isinstance(command, click.Command)
         return command
 
@@ -264,8 +189,8 @@ class LazyGroup(TwoLevelHelp, click.Group):
         from click.shell_completion import CompletionItem
 
         subcommands = [
-            CompletionItem(name, help=subcommand.help)
-            for name, subcommand in SUBCOMMANDS.items()
+            CompletionItem(name, help=summary)
+            for name, summary in SUBCOMMANDS.items()
             if name.startswith(incomplete)
         ]
         return subcommands + click.Command.shell_complete(self, ctx, incomplete)
@@ -286,8 +211,7 @@ class LazyGroup(TwoLevelHelp, click.Group):
 def _summaries(groups: Mapping[str, Iterable[str]]) -> dict[str, list[tuple[str, str]]]:
     """Returns the summary of each subcommand in `groups`, by heading."""
     return {
-        heading: [(name, SUBCOMMANDS[name].help) for name in names]
-        for heading, names in groups.items()
+        heading: [(name, SUBCOMMANDS[name]) for name in names] for heading, names in groups.items()
     }
 
 
@@ -385,7 +309,7 @@ def _report_usage_error(error: click.ClickException, arguments: Sequence[str]) -
     if isinstance(error, click.NoSuchOption):
         from maxwell.cli.options.option_hints import option_hint
 
-        if hint := option_hint(_subcommand_of(arguments) or "", error.option_name):
+        if hint := option_hint(_subcommand_of(arguments), error.option_name):
             message = f"no such option {error.option_name!r}"
     if hint is None:
         subcommand = _subcommand_of(arguments)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from shlex import quote
 from typing import TYPE_CHECKING, Final
 
 from maxwell.batch.runs.directories import claim_run_directory
@@ -34,16 +34,11 @@ if TYPE_CHECKING:
     from maxwell.views.report import Report
 
 
-EXIT_OK: Final = 0
-
 ABNORMAL_OUTCOMES: Final = frozenset({"bankrupt", "trapped", "out_of_memory", "lost"})
 """Abnormal outcomes that get a `maxwell why` hint."""
 
 HINTS_MAX: Final = 3
 """Maximum number of `maxwell why` hints per report."""
-
-OnOutput = Callable[[str, str, bytes, int], None]
-"""Output callback: process name, stream name, data and bytes dropped before the data."""
 
 
 def run_and_show(
@@ -209,7 +204,7 @@ def show_report(
     print_note(f"run directory: {report.run_dir}")
     failed = [p.name for p in report.record.processes if p.outcome in ABNORMAL_OUTCOMES]
     for name in failed[:HINTS_MAX]:
-        print_hint(f"run `maxwell why {quoted(name)} --run {quoted(str(report.run_dir))}`")
+        print_hint(f"run `maxwell why {quote(name)} --run {quote(str(report.run_dir))}`")
 
 
 def _show_findings(report: Report) -> None:
@@ -236,7 +231,7 @@ def fleet_exit_code(report: Report) -> int:
     has_lost_results = any(p.cause == "results_missing" for p in report.record.processes)
     if has_lost_results or not report.conservation_ok:
         return EXIT_INTERNAL
-    return EXIT_INTERRUPTED if report.record.interrupted else EXIT_OK
+    return EXIT_INTERRUPTED if report.record.interrupted else 0
 
 
 def single_exit_code(report: Report) -> int:
@@ -251,10 +246,3 @@ def single_exit_code(report: Report) -> int:
         return EXIT_INTERRUPTED
     process = report.record.processes[0]
     return exit_code(process.outcome, process.exit_code)
-
-
-def quoted(word: str) -> str:
-    """Quotes a word for a shell."""
-    from shlex import quote
-
-    return quote(word)

@@ -159,7 +159,7 @@ def ls(settings: Settings, *, verify: bool, json: bool) -> int:
 
     images = list_images()
     if json:
-        _print_json({"schema": "maxwell.images/1", "images": [_record(x) for x in images]})
+        print_json({"schema": "maxwell.images/1", "images": [_record(x) for x in images]})
     elif images:
         _print_table(images)
     elif not settings.quiet:
@@ -244,7 +244,7 @@ def node(
                 progress=progress,
             )
     if json:
-        _print_json({"schema": "maxwell.node-image/1", "path": str(path.absolute())})
+        print_json({"schema": "maxwell.node-image/1", "path": str(path.absolute())})
         return 0
     click.echo(printable(str(path)))
     if not settings.quiet:
@@ -287,7 +287,7 @@ def rm(*, references: tuple[str, ...], untagged: bool, force: bool, json: bool) 
             if removal.deleted:
                 click.echo(f"deleted {removal.digest}")
     if json:
-        _print_json({"schema": "maxwell.image-removals/1", "removed": removals})
+        print_json({"schema": "maxwell.image-removals/1", "removed": removals})
     return code
 
 
@@ -315,16 +315,11 @@ def _record(image: Image) -> dict[str, object]:
     return {**msgspec.structs.asdict(image), "path": str(image.path)}
 
 
-def _print_json(data: object) -> None:
-
-    print_json(data)
-
-
 def _print_image(image: Image, settings: Settings, *, json: bool) -> None:
     from maxwell.units import format_bytes
 
     if json:
-        _print_json({"schema": "maxwell.image/1", **_record(image)})
+        print_json({"schema": "maxwell.image/1", **_record(image)})
         return
     if not settings.quiet:
         print_note(

@@ -277,14 +277,10 @@ def _resolve_model(
     """Looks up a registered model, or imports and registers an ONNX file.
 
     Args:
-        stages: Progress display.
-        reference: Model name, digest or path.
         data: Input to validate against the model.
         import_args: Calibration file, percentile and quantisation flags for an import.
-        zk: Whether weights must be hidden.
         security: Minimum security of a registered model, or the level at which to register a
             file, in bits; None for any.
-        hide_input: Whether the proof will hide the input.
     """
     from maxwell.proofs.model_store import ModelStore
     from maxwell.proofs.onnx_file import read_bytes

@@ -151,7 +151,10 @@ def show(
         data = read_file(path)
         if is_standalone(data):
             standalone = read_standalone(data[:SINGLE_BYTES_MAX], what=str(path))
-            _show_all([standalone], json=True) if json else _show_one(standalone)
+            if json:
+                _show_all([standalone], json=True)
+            else:
+                _show_one(standalone)
             return 0
         found = iter_receipts(data, what=str(path))
         last = {placed.receipt.identity.process: placed.receipt for placed in found}

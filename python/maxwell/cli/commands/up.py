@@ -268,8 +268,8 @@ def command(
     set_limit(image_cache_max)
     if (tls_cert is None) != (tls_key is None):
         raise click.UsageError("--tls-cert and --tls-key must be used together")
-    e2b_host = (e2b_address or "").rpartition(":")[:2]
-    is_e2b_remote = e2b_host[1] and e2b_host[0].lower() not in {"127.0.0.1", "localhost"}
+    e2b_host, has_host, _ = (e2b_address or "").rpartition(":")
+    is_e2b_remote = has_host and e2b_host.lower() not in {"127.0.0.1", "localhost"}
     if tls_cert is not None and http_address is None and not is_e2b_remote:
         raise click.UsageError(
             "--tls-cert requires --http, or --e2b with a host for remote clients"

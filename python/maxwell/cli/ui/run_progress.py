@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Final, Protocol, Self
+from typing import TYPE_CHECKING, Final, Self
 
 from maxwell.cli.ui.console import print_note, stderr_console
 from maxwell.cli.ui.terminal_redraw import Screen
@@ -15,7 +15,6 @@ from maxwell.views.status_text import exit_text
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
-    from types import TracebackType
 
     from maxwell.cli.options.output_flags import Settings
     from maxwell.engine.core.prepared_workload import Compiling
@@ -42,86 +41,39 @@ FRAME_ROWS: Final = 9
 MEASURING: Final = "calibrating the energy model for this machine (first run only)"
 
 
-class Observer(Protocol):
-    """Receives progress events from a run."""
+class Observer:
+    """Receives progress events from a run. This base class shows only the notices."""
 
     def on_measure(self) -> None:
         """Called when host calibration starts."""
-        ...
 
     def on_compile(self, module: Compiling) -> None:
         """Called for each Wasm module that is compiled before the workloads start."""
-        ...
 
     def on_progress(self, text: str) -> None:
         """Called for each step of building a VM's image or template."""
-        ...
 
     def on_notice(self, text: str) -> None:
         """Called with a line that must stay visible, such as a published port's address."""
-        ...
-
-    def on_trial(self, trial: TrialProgress) -> None:
-        """Called when a workload starts a trial run to determine a reward's price."""
-        ...
-
-    def on_view(self, view: NodeView) -> None:
-        """Called with the node's state after each epoch (accounting interval)."""
-        ...
-
-    def on_end(self, record: RunRecord) -> None:
-        """Called when the run finishes."""
-        ...
-
-    def __enter__(self) -> Self: ...
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        """Stops the display and restores the terminal."""
-        ...
-
-
-class SilentObserver:
-    """An observer that ignores all progress events."""
-
-    def on_measure(self) -> None:
-        """Ignores calibration."""
-
-    def on_compile(self, module: Compiling) -> None:
-        """Ignores compilation."""
-
-    def on_progress(self, text: str) -> None:
-        """Ignores VM preparation."""
-
-    def on_notice(self, text: str) -> None:
         print_note(text)
 
     def on_trial(self, trial: TrialProgress) -> None:
-        """Ignores trial runs."""
+        """Called when a workload starts a trial run to determine a reward's price."""
 
     def on_view(self, view: NodeView) -> None:
-        """Ignores epoch updates."""
+        """Called with the node's state after each epoch (accounting interval)."""
 
     def on_end(self, record: RunRecord) -> None:
-        """Ignores the end of the run."""
+        """Called when the run finishes."""
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        """Does nothing."""
+    def __exit__(self, *_: object) -> None:
+        """Stops the display and restores the terminal."""
 
 
-class LineObserver(SilentObserver):
+class LineObserver(Observer):
     """Prints one progress line per second in which something changed, and one per process exit.
 
     `title` is printed only once the run starts, so a rejected fleet never shows it.
@@ -183,7 +135,7 @@ class LineObserver(SilentObserver):
                 print_note(f"{now_ns / NS_PER_S:7.1f} s  {process.name} {exit_text(process)}")
 
 
-class TableObserver(SilentObserver):
+class TableObserver(Observer):
     """Redraws a live table below `title` and erases it when the run ends."""
 
     def __init__(self, title: str) -> None:
@@ -236,12 +188,7 @@ class TableObserver(SilentObserver):
         self._stops.enter_context(handle_suspend(self._screen.clear, lambda: None))
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         """Erases the live table from the terminal."""
         self._stops.close()
         self._screen.clear()
@@ -288,10 +235,8 @@ def observer_for(settings: Settings, title: str) -> Observer:
 
     Verbose mode uses plain lines because log messages would corrupt the table.
     """
-    if settings.quiet:
-        return SilentObserver()
-    if not settings.progress:
-        return SilentObserver()
+    if settings.quiet or not settings.progress:
+        return Observer()
     console = stderr_console()
     in_place = console.is_terminal and not console.is_dumb_terminal and not settings.verbose
     return TableObserver(title) if in_place else LineObserver(title)
