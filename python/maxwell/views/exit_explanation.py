@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.units import NS_PER_S, format_bytes
+from maxwell.units import NS_PER_S, format_bytes, format_count
 from maxwell.views import explain_linux_process
 from maxwell.views.event_log_replay import ProcessHistory, Sample
 from maxwell.views.model_call_format import job_models
@@ -197,14 +197,12 @@ def explain_record(process: ProcessRecord, history: ProcessHistory) -> Explanati
         part, used = joules(process.sandboxes.used_uj), joules(process.used_uj)
         facts.append(f"Its sandboxes used {part} of the job's {used}.")
     if history.refused:
-        facts.append(
-            f"{_pluralize(history.refused, 'result')} {'was' if history.refused == 1 else 'were'} "
-            f"rejected. Most recent reason: {history.refused_why}."
-        )
+        subject = format_count(history.refused, "result was", "results were")
+        facts.append(f"{subject} rejected. Most recent reason: {history.refused_why}.")
     if history.repeated_ns is not None:
         facts.append(
             f"Starting at {format_elapsed(history.repeated_ns)}, the process repeated earlier "
-            f"output at least {_pluralize(history.repeated, 'time')}. Because it has no sponsor, "
+            f"output at least {format_count(history.repeated, 'time')}. Because it has no sponsor, "
             "the repetition lowered the weight of its bids."
         )
     return Explanation(
@@ -256,15 +254,10 @@ def explanation_json(explanation: Explanation) -> dict[str, JsonValue]:
     return data
 
 
-def _burned(process: ProcessRecord) -> int:
-    """Returns the credits collected for a process's energy use."""
-    return process.energy_uj - process.uncollected_uj
-
-
 def _costs(process: ProcessRecord) -> tuple[Cost, ...]:
     """Returns a process's cost breakdown in descending order."""
     kinds = (
-        ("joules burned", _burned(process)),
+        ("joules burned", process.energy_uj - process.uncollected_uj),
         ("premium of the auction", process.premium_credits),
         ("rent", process.rent_credits),
         ("erasure tax", process.tax_credits),
@@ -323,7 +316,7 @@ def _describe_exit(process: ProcessRecord) -> list[str]:
         if process.tax_unpaid and not process.rent_unpaid:
             facts.append(
                 f"After {lifetime}, the process could not pay its erasure tax. It was "
-                f"{_pluralize(process.tax_unpaid, 'credit')} short."
+                f"{format_count(process.tax_unpaid, 'credit')} short."
             )
         elif process.rent_unpaid:
             facts.append(_rent_shortfall_text(process, lifetime))
@@ -337,7 +330,7 @@ def _describe_exit(process: ProcessRecord) -> list[str]:
     else:
         facts.append(
             f"The process ran for {lifetime} and used {used} in "
-            f"{_pluralize(process.slices, 'time slice')}. It paid {joules(process.paid_credits)} "
+            f"{format_count(process.slices, 'time slice')}. It paid {joules(process.paid_credits)} "
             f"and {_earnings_text(process)}; {joules(process.returned_credits)} was refunded."
         )
     facts.extend(_information_facts(process))
@@ -352,7 +345,7 @@ def _describe_exit(process: ProcessRecord) -> list[str]:
         )
     if process.requests:
         facts.append(
-            f"It made {_pluralize(process.requests, 'outbound request')} for "
+            f"It made {format_count(process.requests, 'outbound request')} for "
             f"{joules(process.request_credits)}."
         )
     if process.inference_uj or process.proof_uj:
@@ -371,7 +364,7 @@ def _inferences(process: ProcessRecord) -> str:
     """Describes a process's inferences and proofs, and the payments for them."""
     text = (
         f"The host used {joules(process.inference_uj)} to run "
-        f"{_pluralize(process.inferences, 'inference')} and {joules(process.proof_uj)} for "
+        f"{format_count(process.inferences, 'inference')} and {joules(process.proof_uj)} for "
         "proving and verification"
     )
     if process.inference_uj:
@@ -386,7 +379,7 @@ def _rent_shortfall_text(process: ProcessRecord, lifetime: str) -> str:
         f"After {lifetime}, the process could not pay its memory rent of about "
         f"{_rent_per_s(process):,} credits/s (peak memory "
         f"{format_bytes(process.memory_bytes_max)}). It was "
-        f"{_pluralize(process.rent_unpaid, 'credit')} short."
+        f"{format_count(process.rent_unpaid, 'credit')} short."
     )
 
 
@@ -406,20 +399,11 @@ def _erasure_facts(process: ProcessRecord) -> list[str]:
     ]
 
 
-def _pluralize(number: int, noun: str) -> str:
-    """Formats a count with a pluralised noun.
-
-    >>> _pluralize(1, "credit"), _pluralize(2_000, "slice")
-    ('1 credit', '2,000 slices')
-    """
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"
-
-
 def _earnings_text(process: ProcessRecord) -> str:
     """Formats a process's reward income."""
     if process.earned_credits == 0:
         return "earned nothing"
-    results = _pluralize(process.results, "result")
+    results = format_count(process.results, "result")
     sources = [results] if process.results or not process.beliefs else []
     if process.information_credits:
         sources.append(f"{bits(process.bits_q32)} bits")
@@ -433,7 +417,7 @@ def _information_facts(process: ProcessRecord) -> list[str]:
     per_joule = f", {rate} bits/J" if process.bits_q32 > 0 else ""
     if process.bits_q32 and not process.beliefs:
         facts.append(
-            f"Its {_pluralize(process.results, 'result')} scored {bits(process.bits_q32)} bits "
+            f"Its {format_count(process.results, 'result')} scored {bits(process.bits_q32)} bits "
             f"relative to the reward's baseline{per_joule}."
         )
     if process.beliefs:
@@ -443,12 +427,12 @@ def _information_facts(process: ProcessRecord) -> list[str]:
             else ""
         )
         facts.append(
-            f"Its predictions of {_pluralize(process.beliefs, 'outcome')} scored "
+            f"Its predictions of {format_count(process.beliefs, 'outcome')} scored "
             f"{bits(process.bits_q32)} bits relative to the public baseline{per_joule}{lost}."
         )
     if process.beliefs_refused:
-        subject = "prediction was" if process.beliefs_refused == 1 else "predictions were"
-        facts.append(f"{process.beliefs_refused:,} {subject} rejected.")
+        subject = format_count(process.beliefs_refused, "prediction was", "predictions were")
+        facts.append(f"{subject} rejected.")
     return facts
 
 
@@ -476,24 +460,24 @@ def _counterfactuals(process: ProcessRecord, spending: int, income: int) -> list
 def _bankruptcy_advice(process: ProcessRecord, spending: int, income: int) -> list[str]:
     """Suggests ways to avoid the bankruptcy, with the cost of each."""
     net = spending - income
-    texts: list[str] = []
-    if net > 0:
-        extra = _round_joules(max(opening_credits(process) // 4, 1_000_000))
-        key = "energy_max" if process.cause == "energy_max" else "funds"
-        texts.append(
-            f"Budget: adding {joules(extra)} to `{key}` would last another "
-            f"{format_elapsed(extra * NS_PER_S // net)} at the final spending rate of "
-            f"{joules(spending)}/s{_income_clause(income)}."
-        )
-        texts.append(
-            f"Income: {joules(spending)}/s in rewards would cover its costs; "
-            f"it earned {f'{joules(income)}/s' if income else 'nothing'}."
-        )
+    if net <= 0:
+        return []
+    extra = _round_joules(max(opening_credits(process) // 4, 1_000_000))
+    key = "energy_max" if process.cause == "energy_max" else "funds"
+    less_income = f", minus {joules(income)}/s of income" if income else ""
+    texts = [
+        f"Budget: adding {joules(extra)} to `{key}` would last another "
+        f"{format_elapsed(extra * NS_PER_S // net)} at the final spending rate of "
+        f"{joules(spending)}/s{less_income}.",
+        f"Income: {joules(spending)}/s in rewards would cover its costs; "
+        f"it earned {f'{joules(income)}/s' if income else 'nothing'}.",
+    ]
+    # Each further change is mentioned only if it saves over a twentieth of the bill.
     memory_rent = max(_rent_per_s(process) - RENT_CREDITS_PER_S, 0)
     rent_uj = memory_rent * (process.died_ns - process.born_ns) // NS_PER_S // 2
     saved_uj = rent_uj + process.tax_credits // 2
     memory_matters = memory_rent > 0 and saved_uj * 20 > process.paid_credits
-    if net > 0 and memory_matters:
+    if memory_matters:
         half = format_bytes(memory_rent * MIB // RENT_CREDITS_PER_MIB_S // 2)
         gained = saved_uj * NS_PER_S // max(net - memory_rent // 2, 1)
         texts.append(
@@ -502,32 +486,27 @@ def _bankruptcy_advice(process: ProcessRecord, spending: int, income: int) -> li
             f"{format_elapsed(gained)}."
         )
     freed_uj = min(process.freed_bits // 2048, process.tax_credits)
-    if net > 0 and freed_uj * 20 > process.paid_credits:
+    if freed_uj * 20 > process.paid_credits:
         gained = freed_uj * NS_PER_S // net
         texts.append(
             "Allocation: reusing buffers instead of freeing "
             f"{format_bytes(process.freed_bits // 8)} would save up to {joules(freed_uj)} of "
             f"erasure tax, enough for another {format_elapsed(gained)}."
         )
-    if net > 0 and process.premium_credits * 20 > process.paid_credits:
+    if process.premium_credits * 20 > process.paid_credits:
         gained = process.premium_credits * NS_PER_S // net
         texts.append(
             f"Bid: bidding the minimum price would save up to {joules(process.premium_credits)} "
             f"of auction premium, enough for another {format_elapsed(gained)}, but the process "
             "would get less CPU time per second."
         )
-    if net > 0 and not memory_matters and spending > 2 * _rent_per_s(process):
+    if not memory_matters and spending > 2 * _rent_per_s(process):
         idle = process.paid_credits * NS_PER_S // max(_rent_per_s(process), 1)
         texts.append(
             "Sleep: a sleeping process pays only rent, so the same budget would last "
             f"{format_elapsed(idle)}."
         )
     return texts
-
-
-def _income_clause(income: int) -> str:
-    """Returns the clause `, minus X/s of income`, or an empty string if `income` is zero."""
-    return f", minus {joules(income)}/s of income" if income else ""
 
 
 def _round_joules(uj: int) -> int:

@@ -25,7 +25,7 @@ from maxwell.views.status_text import outcome_label, state_label
 from maxwell.views.unconfirmed_format import unconfirmed_columns
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from rich.console import RenderableType
     from rich.text import Text
@@ -107,7 +107,8 @@ def live_table(
         build_table(live_columns(shown, view.processes), styles=styles, width=width),
     ]
     if hidden:
-        parts.append(_dim(_hidden_summary(hidden)))
+        states = (outcome_label(p) or state_label(p.state, paused=p.paused) for p in hidden)
+        parts.append(_dim(f"… {len(hidden)} more: {_tally(states)}"))
     parts += ["", energy_line(view.energy, view.setup, view.setup_ns, width=width)]
     return Group(*parts)
 
@@ -122,9 +123,7 @@ def report_table(report: Report, *, width: int) -> RenderableType:
     styles = [outcome_style(process) for process in shown]
     parts: list[RenderableType] = [build_table(_report_columns(shown), styles=styles, width=width)]
     if hidden:
-        counts = Counter(outcome_label(process) for process in hidden)
-        listed = ", ".join(f"{count} {outcome}" for outcome, count in counts.most_common())
-        parts.append(_dim(f"… {len(hidden)} more: {listed}"))
+        parts.append(_dim(f"… {len(hidden)} more: {_tally(map(outcome_label, hidden))}"))
     return Group(*parts)
 
 
@@ -437,12 +436,9 @@ def _select_rows(
     )
 
 
-def _hidden_summary(hidden: Sequence[ProcessView]) -> str:
-    """Summarises the hidden processes by state."""
-    counts = Counter(outcome_label(p) or state_label(p.state, paused=p.paused) for p in hidden)
-    return f"… {len(hidden)} more: " + ", ".join(
-        f"{count} {state}" for state, count in counts.most_common()
-    )
+def _tally(labels: Iterable[str]) -> str:
+    """Counts labels, the most frequent first: `3 finished, 2 bankrupt`."""
+    return ", ".join(f"{count} {label}" for label, count in Counter(labels).most_common())
 
 
 def _per_joule(results: float, energy_uj: int) -> str:
@@ -477,8 +473,7 @@ def _dim(text: str) -> Text:
 
 def run_line(record: RunRecord) -> str:
     """Counts outcomes in one line: `8 processes in 75 s: 3 finished, 2 bankrupt`."""
-    counts = Counter(outcome_label(process) for process in record.processes)
-    listed = ", ".join(f"{count} {outcome}" for outcome, count in counts.most_common())
+    listed = _tally(map(outcome_label, record.processes))
     noun = "process" if len(record.processes) == 1 else "processes"
     suffix = ", interrupted by Ctrl-C or SIGTERM" if record.interrupted else ""
     return (
