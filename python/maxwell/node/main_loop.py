@@ -74,7 +74,7 @@ class Daemon:
         log_retention: retention policy for the logs of exited processes.
         cluster: cluster settings; see `ApiProcess`.
         cancels_batches: whether to end the previous boot's work without starting any job, and
-            this boot's at shutdown.
+            this boot's at shutdown. It marks the private node of a `maxwell run`.
         host: the machine; by default, this one.
 
     Raises:
@@ -194,11 +194,7 @@ class Daemon:
         )
         if self._state.is_of_run:
             stack.callback(restore_database, startup.store, self._state.database.resolve())
-        boot_record, persistent, audit_log = (
-            startup.recovered.boot_record,
-            startup.persistent,
-            startup.audit_log,
-        )
+        boot_record, persistent = startup.recovered.boot_record, startup.persistent
         api_process = host.start_api(self._state, self._listeners, self._cluster)
         stack.callback(api_process.close)
         journal = DaemonJournal(
@@ -206,7 +202,7 @@ class Daemon:
             api_process.channel,
             persistent,
             on_measure=self._on_measure,
-            records=audit_log,
+            records=startup.audit_log,
             retention=self._log_retention,
         )
         if self._state.is_of_run:
@@ -268,10 +264,10 @@ class Daemon:
             services.rewards.enable_forwarding()
             if engine.model_calls is not None and (name := self._cluster.get("name")):
                 engine.model_calls.tracing.node = str(name)
-        for template in services.batches.queries.templates if self._cancels_batches else ():
-            cancellation = Cancellation("killed", "the run was interrupted", "node_lost")
-            services.batches.control.cancel(template.config.name, cancellation)
         if self._cancels_batches:
+            for template in services.batches.queries.templates:
+                cancellation = Cancellation("killed", "the run was interrupted", "node_lost")
+                services.batches.control.cancel(template.config.name, cancellation)
             configs = (row.config for row in startup.recovered.waiting.values())
             services.leftovers.withhold(configs, services.batches.queries.is_active)
         services.recovery.resume(startup.recovered.waiting, startup.recovered.previous_pids)

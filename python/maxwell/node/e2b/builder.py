@@ -1,4 +1,9 @@
-"""Builds a template: reuses the cached steps, runs the others, and stores the image."""
+"""Builds a template: reuses the cached steps, runs the others, and stores the image.
+
+A *task* here is a step of the template that runs a command. Its changes to the files are a *layer*,
+which is cached under a digest of everything before it. A build with a *recipe* repeats an earlier
+one, whose image has been evicted from the cache.
+"""
 
 from __future__ import annotations
 

@@ -154,7 +154,6 @@ class NodeApi:
     """The request handlers and background tasks of an API process, without its listeners.
 
     Args:
-        engine: the engine's client.
         logs: the directory of process logs.
         join_cluster: None for a standalone node.
     """

@@ -91,7 +91,12 @@ class TokenAuthMiddleware:
                 return _log_in(token, scope)
             if not offered and _is_browser(headers):
                 return None  # A navigation cannot send the key, and the page contains no data.
-        error = _unauthorized_error("missing or invalid API token")
+        error = NodeError(
+            "missing or invalid API token",
+            code="MX2004",
+            hint="open the address that `maxwell up` printed, with `?token=`, or send "
+            "`Authorization: Bearer TOKEN`; a node image takes its token from maxwell.toml",
+        )
         if is_page:
             text = f"{error.message}\n{error.hint}\n"
             return Response(text, 401, headers={"content-type": TEXT_TYPE})
@@ -121,15 +126,6 @@ def _browser_key(token: str, scope: Scope) -> str:
     client, _ = scope["client"] or ("", 0)
     place = "local" if is_loopback(client) else "remote"
     return hmac.new(token.encode(), f"{place} web UI {port}".encode(), "sha256").hexdigest()
-
-
-def _unauthorized_error(text: str) -> NodeError:
-    return NodeError(
-        text,
-        code="MX2004",
-        hint="open the address that `maxwell up` printed, with `?token=`, or send "
-        "`Authorization: Bearer TOKEN`; a node image takes its token from maxwell.toml",
-    )
 
 
 def _log_in(token: str, scope: Scope) -> Response:

@@ -30,7 +30,8 @@ class BindAddress(NamedTuple):
     @property
     def is_wildcard(self) -> bool:
         """Whether the host is a wildcard address."""
-        return _is_wildcard(self.host)
+        address = parse_ip(self.host)
+        return address is not None and address.is_unspecified
 
     @property
     def includes_loopback(self) -> bool:
@@ -47,7 +48,7 @@ def parse_bind_address(text: str) -> BindAddress:
     text = text.strip()
     if text.isascii() and text.removeprefix(":").isdecimal():
         return BindAddress(WILDCARD_HOST, _port(text, text.removeprefix(":")))
-    if "//" in text or "/" in text:
+    if "/" in text:
         raise _invalid_address(text, "omit the scheme and path, as in HOST:PORT")
     host, colon, port = text.rpartition(":")
     if text.endswith("]") or not colon:
@@ -120,11 +121,6 @@ def _port(text: str, port: str) -> int:
     if not 0 <= number <= 65_535:
         raise _invalid_address(text, "use a port from 0 to 65535")
     return number
-
-
-def _is_wildcard(host: str) -> bool:
-    address = parse_ip(host)
-    return address is not None and address.is_unspecified
 
 
 def _invalid_address(text: str, hint: str) -> ConfigError:

@@ -124,12 +124,8 @@ class ReloadingTlsContext:
 def _context(certificate: Certificate) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    _load(context, certificate)
-    return context
-
-
-def _load(context: ssl.SSLContext, certificate: Certificate) -> None:
     context.load_cert_chain(certificate.path, certificate.key, _no_password)
+    return context
 
 
 def _no_password() -> str:

@@ -42,7 +42,10 @@ REQUEST_GRANT: Final[ContextVar[str]] = ContextVar("grant", default="")
 """The grant token of the current request; empty for the owner."""
 _GRANT_ID: Final[ContextVar[str]] = ContextVar("grant_id", default="")
 OPERATOR_FILES: Final[ContextVar[tuple[str, ...]]] = ContextVar("operator_files", default=())
-"""The digests of the files that the owner of another node has sent with the current request."""
+"""The digests of the files that the owner of another node has sent with the current request.
+
+The cluster's proxy sets it in a task of its own, before the middleware, which must not reset it.
+"""
 _IS_GRANT_ONLY: Final[ContextVar[bool]] = ContextVar("guest", default=False)
 """Whether a grant is the client's only credential."""
 ADOPTED_ISSUERS: Final[list[str]] = []

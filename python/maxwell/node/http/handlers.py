@@ -144,9 +144,8 @@ class Handlers:
         except MaxwellError as error:
             error.message = uploads.strip_store_paths(error.message)
             if error.code == UploadError.default_code and not isinstance(error, UploadError):
-                raise InsufficientStorage(
-                    error.message, hint=error.hint
-                ) from error  # The engine's.
+                # An error from the engine has its code, but not its class and HTTP status.
+                raise InsufficientStorage(error.message, hint=error.hint) from error
             raise
 
     def _client_uploads(self) -> UploadStore:
@@ -298,8 +297,7 @@ class Handlers:
 
     async def _open_task_logs(self, batch: str, query: LogQuery) -> LocalLogs:
         """Opens an exited attempt of a batch's task, whose name may now be that of a retry."""
-        listing = await self._engine.request(messages.GetProcess(batch), messages.ProcessList)
-        status = self._for_client(listing.processes[0])
+        status = self._for_client(await self._status(batch))
         name, found = member_name(status.name, query.task), None
         directory = self._logs / query.kind
         if not status.node and has_log(log_path(directory, query.pid)):
@@ -318,8 +316,7 @@ class Handlers:
 
     async def _open_namesake_logs(self, name: str, query: LogQuery) -> LocalLogs | None:
         """Opens the earlier job of the same name that `previous` or `pid` selects, if any."""
-        listing = await self._engine.request(messages.GetProcess(name), messages.ProcessList)
-        latest = listing.processes[0]
+        latest = await self._status(name)
         wanted = messages.ListProcesses(all=True, prefix=latest.name, batches=False)
         earlier = [
             job
@@ -444,24 +441,20 @@ class Handlers:
         return await self._process_response(messages.Kill(_name(request), reason))
 
     async def fund(self, request: Request) -> Response:
-        return await self._process_response(
-            read_funding(await read_json_body(request, api.Fund), _name(request))
-        )
+        body = await read_json_body(request, api.Fund)
+        return await self._process_response(read_funding(body, _name(request)))
 
     async def timeout(self, request: Request) -> Response:
-        return await self._process_response(
-            read_timeout(await read_json_body(request, api.Timeout), _name(request))
-        )
+        body = await read_json_body(request, api.Timeout)
+        return await self._process_response(read_timeout(body, _name(request)))
 
     async def network(self, request: Request) -> Response:
-        return await self._process_response(
-            read_network(await read_json_body(request, api.Network), _name(request))
-        )
+        body = await read_json_body(request, api.Network)
+        return await self._process_response(read_network(body, _name(request)))
 
     async def bid(self, request: Request) -> Response:
-        return await self._process_response(
-            read_bid(await read_json_body(request, api.Bid), _name(request))
-        )
+        body = await read_json_body(request, api.Bid)
+        return await self._process_response(read_bid(body, _name(request)))
 
     async def node(self, request: Request) -> Response:
         return json_response(
@@ -500,28 +493,24 @@ class Handlers:
 
     async def open_account(self, request: Request) -> Response:
         operation = read_account(await read_json_body(request, api.NewAccount))
-        result = await self._engine.request(operation, messages.AccountList)
-        return json_response(result.accounts[0], 201)
+        return json_response(await self._changed_account(operation), 201)
 
     async def fund_account(self, request: Request) -> Response:
         fund = await read_json_body(request, api.Fund)
         operation = read_funding(fund, _name(request), is_account=True)
-        return json_response(
-            (await self._engine.request(operation, messages.AccountList)).accounts[0]
-        )
+        return json_response(await self._changed_account(operation))
 
     async def limit_account(self, request: Request) -> Response:
         body = await read_json_body(request, api.AccountLimit)
         operation = messages.LimitAccount(_name(request), read_daily_limit(body.spend_max))
-        return json_response(
-            (await self._engine.request(operation, messages.AccountList)).accounts[0]
-        )
+        return json_response(await self._changed_account(operation))
 
     async def close_account(self, request: Request) -> Response:
         operation = messages.CloseAccount(_name(request))
-        return json_response(
-            (await self._engine.request(operation, messages.AccountList)).accounts[0]
-        )
+        return json_response(await self._changed_account(operation))
+
+    async def _changed_account(self, operation: messages.Operation) -> api.Account:
+        return (await self._engine.request(operation, messages.AccountList)).accounts[0]
 
     async def supply(self, request: Request) -> Response:
         return json_response(

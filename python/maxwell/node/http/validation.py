@@ -80,7 +80,8 @@ async def read_json_body[R](request: Request, kind: type[R], *, has_tasks: bool 
     body, bytes_max = bytearray(), BODY_BYTES_MAX
     async for part in request.stream():
         body += part
-        if len(body) > bytes_max == BODY_BYTES_MAX and has_tasks and b'"tasks"' in body:
+        exceeds_usual_limit = bytes_max == BODY_BYTES_MAX and len(body) > bytes_max
+        if exceeds_usual_limit and has_tasks and b'"tasks"' in body:
             bytes_max += LIST_BYTES_MAX
         if len(body) > bytes_max:
             raise TooLarge(

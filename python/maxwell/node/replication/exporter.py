@@ -53,9 +53,6 @@ class LedgerExporter:
     """Exports snapshots, and the changes between them. Commit before each export.
 
     Args:
-        engine: the node's engine.
-        persistent: the persistent state.
-        usage: the daily usage.
         on_change: called after each commit that changes a replicated table.
     """
 

@@ -1,4 +1,9 @@
-"""Follows the replication of this node's own ledger, to know what an adopter may spend of it."""
+"""Follows the replication of this node's own ledger, to know what an adopter may spend of it.
+
+A *floor* is the part of a balance or limit that belongs to an adopter, and that this node must
+leave untouched while it is offline. An adopter derives it from the replica that it finds. That may
+be any version since the last confirmed export, so the highest of their floors applies.
+"""
 
 from __future__ import annotations
 

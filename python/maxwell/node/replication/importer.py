@@ -2,6 +2,9 @@
 
 Credits that arrive are minted as `adopted`, and credits that leave expire, so every node's supply
 balances by itself.
+
+As in `merge`, `ours` is the ledger on this node, `theirs` is the imported one, and `base` is their
+last common version. *Portable* batches continue here. *Pinned* work can run only on its own node.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Spending adds up. Reservations, bills and remote calls are acknowledged only once they are
 replicated, so those that the home alone has recorded are undone: their senders repeat them.
+
+`base` is that common version, `ours` is the ledger on this node, and `theirs` is the replica that
+it imports. The result is `ours + theirs - base`, so it is `theirs` if this node changed nothing.
 """
 
 from __future__ import annotations

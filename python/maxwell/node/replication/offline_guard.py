@@ -1,4 +1,8 @@
-"""Keeps jobs and model calls from spending what another node may have taken over."""
+"""Keeps jobs and model calls from spending what another node may have taken over.
+
+A node that cannot reach the cluster keeps a *share* of each of its accounts. The rest, the *floor*,
+belongs to whichever node adopts them. A job is paused once its payer is down to the floor.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""The replicated form of a home's ledger. Its account names carry no `@HOME` suffix."""
+"""The copy of a node's ledger that the cluster stores, so that another node can take it over.
+
+The node on which an account was opened is its *home*. While the home is down, an *adopter* imports
+this replica and pays from it. The adopter calls the accounts `NAME@HOME`, but here they have no
+suffix. *Portable* batches can run on any node, so the adopter continues them. *Pinned* jobs and
+batches can run only on their own node, so the adopter reports them as lost.
+"""
 
 from __future__ import annotations
 
@@ -90,11 +96,15 @@ class Replica(msgspec.Struct):
     """The same for the totals of portable batches, in micro-dollars."""
 
     def charge_leases(self) -> None:
-        """Counts the credits that the holder's running jobs had drawn as paid, with their calls."""
+        """Counts what running jobs had drawn, and their calls in flight, as paid.
+
+        An import does this before it merges, because it cannot ask the node that wrote the replica
+        how much of that the jobs have spent.
+        """
         for account, (day, credits) in self.leased.items():
             row = self.usage.setdefault(usage_key(day, account), UsageRow())
             row.paid_credits += credits
-            if grant := self.grants.get(account):
+            if grant := self.grants.get(account):  # Reports name the person who has the grant.
                 row.holder, row.payer = grant.holder, grant.payer
         for account, (day, calls, microusd) in self.in_flight.items():
             row = self.usage.setdefault(usage_key(day, account), UsageRow())
@@ -119,7 +129,10 @@ def decode_replica(rows: Rows) -> Replica:
 
 
 def with_changes(replica: Replica, changes: Rows) -> Replica:
-    """Returns a later version of a ledger. Only the changed rows are decoded."""
+    """Returns a later version of a ledger. Only the changed rows are decoded.
+
+    So `changes` must not include `active` or `cursors` rows, which can only be decoded together.
+    """
     if not changes:
         return replica
     added = decode_replica({name: value for name, value in changes.items() if value})
@@ -139,5 +152,5 @@ def task_key(batch: str, index: int) -> str:
 
 
 def local_name(account: str, home: str) -> str:
-    """Returns the name of a home's account in the holder's ledger. Grants keep their names."""
+    """Returns the importing node's name for a home's account. Grants keep their names."""
     return account if account.startswith(PREFIX) else join_account(account, home)

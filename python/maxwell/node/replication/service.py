@@ -1,4 +1,10 @@
-"""Serves the requests with which `maxwell.cluster.ledger` replicates and moves ledgers."""
+"""Serves the requests with which `maxwell.cluster.ledger` replicates and moves ledgers.
+
+Each node is the *home* of one ledger, which it calls `OWN`, and also holds those that it has
+adopted from nodes that are down. The API process takes numbered *exports* of their changes, and
+*confirms* each once the cluster has stored it. Without confirmations, another node may be adopting
+a ledger, so this node then spends only its share of it; see `offline_shares`.
+"""
 
 from __future__ import annotations
 
@@ -53,14 +59,8 @@ class LedgerService:
     """Tracks which ledgers this node holds, and whether it may spend from them.
 
     Args:
-        engine: the node's engine.
-        persistent: the persistent state.
-        payers: the node's accounts and grants.
-        batches: the node's batches.
         remote_calls: the model calls that its accounts pay for on other nodes.
         scheduler: serves the model calls, for which this service is the `TakeoverGate`.
-        usage: the daily usage.
-        exited: the exited processes.
         processes: yields all batches and running, pending and compiling processes.
         kill: terminates a process and prevents its restart.
         publish: sends an event to the API process.

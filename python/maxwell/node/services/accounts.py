@@ -1,4 +1,10 @@
-"""Manages the daemon's accounts, which take funds and income from the default account."""
+"""Manages the daemon's accounts, which take funds and income from the default account.
+
+An account is in one of three groups. The operator's stay open. Those that a submission created are
+closed when idle. *Adopted* ones belong to a *home* node that is down, and have a *qualified* name,
+`NAME@HOME`. Independently, a *dollar-only* account has no energy of its own: it draws on its
+default account, but leaves a *floor* of savings there.
+"""
 
 from __future__ import annotations
 
@@ -281,15 +287,12 @@ class AccountManager:
             return
         self._checked_s = now_s
         payers = self._engine.economy.payers.values()  # A grant refunds its payer when it ends.
-        for name in {
-            *payers,
-            *(process.account for process in processes),
-        } & self._last_used_s.keys():
+        in_use = {*payers, *(process.account for process in processes)}
+        for name in in_use & self._last_used_s.keys():
             self._last_used_s[name] = now_s
-        for name in [
-            n for n, used_s in self._last_used_s.items() if now_s - used_s > IDLE_TIMEOUT_S
-        ]:
-            self._close(name)
+        for name, used_s in list(self._last_used_s.items()):
+            if now_s - used_s > IDLE_TIMEOUT_S:
+                self._close(name)
 
     def close(self, name: str, processes: Iterable[ProcessConfig]) -> api.Account:
         """Closes an account and moves its balance to the default account.
@@ -303,19 +306,15 @@ class AccountManager:
         record = self.record(self.require(name))
         why, hint = "", ""
         if self._engine.economy.ledger.withheld[name]:
-            why, hint = (
-                "its home node is down",
-                "start that node, or retire it with `maxwell node rm`",
-            )
+            why = "its home node is down"
+            hint = "start that node, or retire it with `maxwell node rm`"
         elif name == _default_of(name):
             why, hint = "it pays for processes that specify no account", "specify another account"
         elif name in self._engine.economy.payers.values():
             why, hint = "it has active grants", "list them with `maxwell grant ls` and revoke them"
         elif users := [process.name for process in processes if process.account == name]:
-            why, hint = (
-                f"process {users[0]!r} is using it",
-                "stop its processes with `maxwell kill`",
-            )
+            why = f"process {users[0]!r} is using it"
+            hint = "stop its processes with `maxwell kill`"
         if why:
             raise NodeError(f"cannot close account {name!r}: {why}", code="MX2005", hint=hint)
         self._close(name)
@@ -407,17 +406,11 @@ class AccountManager:
         self.require_funds(process.account, credits)
         return credits
 
-    def cover_gpus(self, name: str, energy_uj: int, cards: int) -> None:
-        """Mints credits for GPUs on another node; see `Economy.cover_gpus`."""
-        self._engine.economy.cover_gpus(name, energy_uj, cards=cards)
-
     def _income_cap(self, name: str) -> int:
         """Returns the maximum income, in credits, that an account may accumulate."""
-        return self._engine.economy.net_mw * INCOME_CAP_S * 1_000 * self._shares_of_cap(name) // PPM
-
-    def _shares_of_cap(self, name: str) -> int:
-        """An adoption must not make the savings of this node's own accounts expire."""
-        return self._income_ppm[name] if is_qualified(name) else self._shares[name]
+        # An adoption must not make the savings of this node's own accounts expire.
+        share_ppm = self._income_ppm[name] if is_qualified(name) else self._shares[name]
+        return self._engine.economy.net_mw * INCOME_CAP_S * 1_000 * share_ppm // PPM
 
     def expire_income(self) -> None:
         """Removes credits in excess of one hour's income from each account that receives income.

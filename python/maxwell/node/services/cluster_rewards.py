@@ -1,4 +1,10 @@
-"""The engine's part in cluster-wide rewards; see `maxwell.cluster.jobs.rewards`."""
+"""The engine's part in rewards that a cluster's jobs share; see `maxwell.cluster.jobs.rewards`.
+
+Three nodes may be involved. The job's node forwards its output lines. The reward's *owner* node
+*verifies* them, so that no result is paid twice. The node with the job's account *pays*, and the
+job's node then *advances* those earnings to the running process. A repeated request has the same
+`batch` ID, and gets the stored answer.
+"""
 
 from __future__ import annotations
 

@@ -4,7 +4,8 @@ A grant is a ledger account that clients cannot name directly. It funds processe
 account. A holder can derive a sub-grant with tighter limits, which draws on the same balance
 (`maxwell.market.grant_limits`). When a grant ends, its processes are terminated and the remainder
 is refunded to the payer. A grant with only a dollar limit reserves nothing
-(`maxwell.market.dollar_payers`).
+(`maxwell.market.dollar_payers`). A *reservation* is a grant without a token, which holds a *share*
+of credits for each of some attempts on other nodes (`reservations`).
 """
 
 from __future__ import annotations
@@ -79,7 +80,6 @@ class GrantManager:
     """Issues, authorizes, revokes and expires grants.
 
     Args:
-        engine: the node's engine.
         persistent: persists grants across restarts.
         accounts: the accounts that fund grants.
         state: the state directory, passed to commands so that they can submit jobs.
@@ -316,7 +316,14 @@ class GrantManager:
 
     def close(self, name: str) -> None:
         """Refunds and deletes a grant that no process uses."""
-        self._close(name, self._active[name])
+        row, root = self._active[name], self._ledger.grants[name]
+        if self._ledger.close_grant(name, row.payer) is None:
+            return
+        self.put(name, None)
+        if not row.is_reservation:
+            self._ending.add(name)
+        # The refund may include credits that processes earned elsewhere; do not log those.
+        self._log_event("grant_ended", name, row.payer, root.granted_uj - root.drawn_uj)
 
     # Operations for ledgers that move between nodes.
 
@@ -653,7 +660,7 @@ class GrantManager:
             used = {grants.root_account(process.account) for process in self._processes()}
             ended = [name for name in ended if name not in used]
         for name in ended[:CLOSE_BATCH_MAX]:
-            self._close(name, self._active[name])
+            self.close(name)
         if self._ending:
             used = {grant_of(process.account) for process in self._processes()}
             self._ended |= self._ending - used
@@ -661,16 +668,6 @@ class GrantManager:
         for key, expires_s in list(self._revocations.values()):
             if expires_s < now_s:
                 self.put_revoked(key, None)
-
-    def _close(self, name: str, row: GrantRow) -> None:
-        root = self._ledger.grants[name]
-        if self._ledger.close_grant(name, row.payer) is None:
-            return
-        self.put(name, None)
-        if not row.is_reservation:
-            self._ending.add(name)
-        # The refund may include credits that processes earned elsewhere; do not log those.
-        self._log_event("grant_ended", name, row.payer, root.granted_uj - root.drawn_uj)
 
     def _log_event(self, event: str, name: str, payer: str, credits: int) -> None:
         now_ns = self._engine.clock.elapsed_ns
@@ -690,21 +687,20 @@ class GrantManager:
     def _record(self, name: str, counts: Counter[str] | None = None) -> api.Grant:
         grants = self._ledger.grants
         ancestry = [grants[one] for one in grants.ancestry(name)]
-        purse = grants.root_account(name)
-        row = self._active[purse]
+        root = grants.root_account(name)
+        row = self._active[root]
         ends = [one.expires_s for one in ancestry if one.expires_s is not None]
         limits = [one.energy_uj for one in ancestry if one.energy_uj is not None]
         costs = [one.cost_microusd for one in ancestry if one.cost_microusd is not None]
         counts = self._count_processes() if counts is None else counts
-        lead_s = max(0, grants.lead_s(purse) - max(0, self._clock.pending_step_s()))
+        lead_s = max(0, grants.lead_s(root) - max(0, self._clock.pending_step_s()))
+        has_energy_limit = min(limits) < UNLIMITED_UJ
         return api.Grant(
             id=name.removeprefix(PREFIX),
             holder=row.holder,
             account=row.payer,
             energy_uj=min(limits),
-            left_uj=self._left_uj(name)
-            if min(limits) < UNLIMITED_UJ
-            else self._ledger.balance(name),
+            left_uj=self._left_uj(name) if has_energy_limit else self._ledger.balance(name),
             cost_microusd=min(costs, default=None),
             spent_microusd=ancestry[0].spent_microusd,
             expires_at=_date(min(ends) - lead_s if ends else _NEVER_S),

@@ -41,11 +41,8 @@ class LateUsage:
     """Applies the files of earlier boots' workers. It does nothing once they have been applied.
 
     Args:
-        engine: the node's engine.
-        persistent: the persistent state.
         journal: logs the calls.
         directory: the directory of the files. No worker of an earlier boot can still add one.
-        usage: the daily usage.
         jobs: corrects the records of jobs.
         tasks: corrects batches.
         is_resuming: returns whether a job of the previous boot has yet to reach the engine.

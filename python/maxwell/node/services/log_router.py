@@ -119,8 +119,11 @@ class DaemonJournal(Journal):
         if self._audit_log is not None:
             self._audit_log.event(name, fields)
 
+    def _find(self, name: str) -> ProcessEntry | None:
+        return None if self._process_table is None else self._process_table.by_name.get(name)
+
     def _is_task(self, name: object) -> bool:
-        entry = None if self._process_table is None else self._process_table.by_name.get(str(name))
+        entry = self._find(str(name))
         return entry is not None and bool(entry.config.batch)
 
     def model_call(self, t_ns: int, event: CallEvent) -> None:
@@ -203,8 +206,7 @@ class DaemonJournal(Journal):
 
     def output(self, t_ns: int, process: str, stream: str, data: bytes) -> None:
         """Appends process output to its log and notifies the API process."""
-        entry = None if self._process_table is None else self._process_table.by_name.get(process)
-        if entry is None:
+        if (entry := self._find(process)) is None:
             return
         self.copy_kept_logs(entry)
         if entry.judge.output is not None:
@@ -315,8 +317,7 @@ class DaemonJournal(Journal):
     def end_output(self, t_ns: int, process: str) -> None:
         """Completes an exited process's logs, and drops their in-memory state."""
         self.flush()
-        entry = None if self._process_table is None else self._process_table.by_name.get(process)
-        if entry is None:
+        if (entry := self._find(process)) is None:
             return
         ends = self._error_ends.pop(entry.number, None)
         if ends and (end := ends.end()) and self._write_errors(t_ns, entry, end):

@@ -64,7 +64,7 @@ class MetricsCollector:
 
     def __init__(self, engine: AuctionEngine, usage: UsageTracker, store: Store) -> None:
         self._engine = engine
-        self._usage = usage
+        self.usage: Final = usage
         engine.economy.on_basic_income = usage.record_basic_income
         self._store = store
         self._warnings = _WarningCounter(logging.WARNING)
@@ -73,18 +73,13 @@ class MetricsCollector:
         self._succeeded = 0
         self._high_water_uj: dict[str, int] = dict.fromkeys(PARTS, 0)
 
-    @property
-    def usage(self) -> UsageTracker:
-        """The tracker of daily usage."""
-        return self._usage
-
     def sample(self) -> None:
         """Records the usage of active processes. Call once per accounting interval."""
-        self._usage.sample(self._engine.processes.drain_settled())
+        self.usage.sample(self._engine.processes.drain_settled())
 
     def record_exit(self, number: int, record: ProcessRecord, *, continues: bool = False) -> None:
         """Records a process exit. Call in the transaction that settles its final charges."""
-        self._usage.record_exit(number, record, continues=continues)
+        self.usage.record_exit(number, record, continues=continues)
         if continues:
             return
         self._exit_counts[record.outcome] += 1
@@ -93,7 +88,7 @@ class MetricsCollector:
     def snapshot(self, node: Node, limits: list[DollarLimit]) -> MetricsSnapshot:
         """Returns a snapshot of all metrics, including the status summary and the limits."""
         engine = self._engine
-        self._usage.sample(engine.processes.drain_settled(), force=True)
+        self.usage.sample(engine.processes.drain_settled(), force=True)
         reading = engine.energy.read()
         split = engine.energy.split(reading, engine.processes.processes_uj)
         for part in PARTS:
@@ -131,7 +126,7 @@ class MetricsCollector:
         )
 
     def _accounts(self) -> list[AccountMetrics]:
-        economy, used = self._engine.economy, self._usage.since_start
+        economy, used = self._engine.economy, self.usage.since_start
         zero = Used()
         names = nlargest(
             ACCOUNTS_MAX, economy.shares_ppm, key=lambda name: used.get(name, zero).energy_uj
@@ -169,7 +164,7 @@ def status_line(engine: AuctionEngine, problem: str = "") -> str:
     if problem:
         return f"not accepting work: {problem}"
     count = len(engine.processes.current)
-    power = f"{format_power(engine.stats.power_mw)}"
+    power = format_power(engine.stats.power_mw)
     if engine.power_cap_mw is not None:
         power += f" of {format_power(engine.power_cap_mw)}"
     line = f"{count:,} process{'' if count == 1 else 'es'}, {power}"

@@ -1,4 +1,9 @@
-"""Stands in for a job on another node, at the limits that it shares with this node's jobs."""
+"""Stands in for a job on another node, at the limits that it shares with this node's jobs.
+
+The job's node sends *reports*, which ask for calls and may ask for a *lease*: an amount within
+which the job calls without asking. A *runaway* is a task that has cost so much that its calls
+wait while other batches need the account's daily dollars.
+"""
 
 from __future__ import annotations
 
@@ -88,6 +93,7 @@ class RemoteCallQueue(PurseOwner):
         self._limits = LedgerLimits(ledger, row.payer, row.batch)
         self._own_credits = self._sent_calls = self._discarded_microusd = 0
         self._amounts: dict[int, Amount | None] = {}
+        """The answers that the attempt has yet to collect, by call; None is a refusal."""
         self._is_soft = False
         self._spent_microusd = row.used.cost_microusd
         self._patience_ms: dict[int, int] = {}
@@ -199,10 +205,8 @@ class RemoteCallQueue(PurseOwner):
         """Returns the answer to the latest report, given the calls that are paid for."""
         self.serve()
         lease = wanted and self._lease(wanted)
-        counted, is_denied = (
-            used.cost_microusd + self.held.cost_microusd,
-            None in self._amounts.values(),
-        )
+        counted = used.cost_microusd + self.held.cost_microusd
+        is_denied = None in self._amounts.values()
         held_elsewhere = self._ledger.batch_totals.held_microusd(self._batch)
         held_elsewhere -= self.held.cost_microusd
         limits = {

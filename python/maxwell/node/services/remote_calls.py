@@ -1,8 +1,10 @@
 """Leases funds for, and charges, the model calls that this node's accounts pay for on other nodes.
 
-A call that no lease covers meets the same `CallAdmission` and queues as a local one. What calls
-and leases hold is stored by share, and not in the account's rows: a node that takes over the ledger
-derives the holds again, so that neither node releases one twice.
+Each remote attempt is known by its *share*, the ID of the credits reserved for it. A *lease* lets
+it make calls up to an amount without asking. A call that no lease covers meets the same
+`CallAdmission` and queues as a local one. What calls and leases hold is stored by share, and not in
+the account's rows: a node that takes over the ledger derives the holds again, so that neither node
+releases one twice.
 
 Reports state totals, so repeats are harmless. An attempt's sandboxes report as `SHARE/PID`, and
 its final bill includes them.
@@ -41,10 +43,7 @@ class RemoteCallManager:
     """Holds the state of each remote attempt that has made a call, by share.
 
     Args:
-        ledger: the node's ledger.
         scheduler: retries the calls that wait.
-        persistent: the persistent state.
-        usage: the daily usage.
         charges_energy: whether accounts pay for the energy of calls, as they do under a budget.
         on_charged: see `TaskCharges.charge`.
         has_charges: see `TaskCharges.has_charges`.
@@ -255,19 +254,15 @@ class RemoteCallManager:
         if row.lost_day is None:
             return row
         cost = row.held.cost_microusd
-        self._record(
-            row,
-            CallUsage(-row.in_flight, -cost, -cost),
-            days_ago=max(0, self._today() - row.lost_day),
-        )
+        days_ago = max(0, self._today() - row.lost_day)
+        self._record(row, CallUsage(-row.in_flight, -cost, -cost), days_ago=days_ago)
         self._ledger.held_remotely[row.payer] -= row.held.energy_uj
         return replace(row, lost_day=None, held=NOTHING, in_flight=0)
 
     def _charge(self, row: RemoteCallsRow, used: CallUsage) -> RemoteCallsRow:
         """Charges what `used` adds to the calls that are already paid for."""
-        if (
-            used := CallUsage(*map(max, astuple(used), astuple(row.used), strict=True))
-        ) == row.used:
+        used = CallUsage(*map(max, astuple(used), astuple(row.used), strict=True))
+        if used == row.used:
             return row
         added = CallUsage(*map(sub, astuple(used), astuple(row.used), strict=True))
         ledger = self._ledger
@@ -278,11 +273,8 @@ class RemoteCallManager:
         return replace(row, used=used)
 
     def _record(self, row: RemoteCallsRow, added: CallUsage, *, days_ago: int = 0) -> None:
-        daily, totals, cost = (
-            self._ledger.daily_limits,
-            self._ledger.batch_totals,
-            added.cost_microusd,
-        )
+        daily, totals = self._ledger.daily_limits, self._ledger.batch_totals
+        cost = added.cost_microusd
         if not days_ago:
             daily.reserve(row.payer, cost)
             daily.spend(row.payer, cost)

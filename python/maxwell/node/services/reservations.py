@@ -252,7 +252,7 @@ class ReservationManager:
         # The previous boot may have covered an unknown share's total already.
         before_uj = self._gpu_uj.get(share, total_uj)
         self._gpu_uj[share] = max(before_uj, total_uj)
-        self._accounts.cover_gpus(payer, self._gpu_uj[share] - before_uj, cards)
+        self._economy.cover_gpus(payer, self._gpu_uj[share] - before_uj, cards=cards)
 
     def _find(self, share: str) -> _Share | None:
         """Returns a share, unless it has been settled or its reservation revoked."""

@@ -2,6 +2,9 @@
 
 A job is identified by its name and registration time, which its judge and the next boot keep. Its
 exit waits until its sandboxes have ended or left (`LastReplies`), so that its bill is complete.
+
+A sandbox is killed with its job, unless it `stays`, is paused or pauses at its timeout. It then
+outlives the job without an owner, until another job with the same payer connects to it.
 """
 
 from __future__ import annotations
@@ -105,10 +108,9 @@ class SandboxOwners:
         elif _payer(config) == _payer(owner.config) and (
             _hosts_within(config, owner.config) == config.allow_hosts
         ):
-            own, its = (
-                {*configured_providers(command_environment(c))} for c in (config, owner.config)
-            )
-            self._assign(entry, owner, may_call_models=own <= its)
+            needed = set(configured_providers(command_environment(config)))
+            offered = set(configured_providers(command_environment(owner.config)))
+            self._assign(entry, owner, may_call_models=needed <= offered)
 
     def on_exit(self, entry: ProcessEntry) -> None:
         """Completes the bill of a process that has exited, or that of its job."""
@@ -178,11 +180,9 @@ class SandboxOwners:
 
     def _find(self, name: str, registered_s: float) -> ProcessEntry | None:
         owner = self._engine.processes.by_name.get(name)
-        return (
-            owner
-            if owner and owner.job.registered_s == registered_s and not owner.exit_status
-            else None
-        )
+        if owner is None or owner.exit_status or owner.job.registered_s != registered_s:
+            return None
+        return owner
 
     def _assign(
         self, entry: ProcessEntry, owner: ProcessEntry | None, *, may_call_models: bool

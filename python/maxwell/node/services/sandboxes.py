@@ -44,7 +44,7 @@ class Sandboxes:
         self._engine = engine
         self._persistent = persistent
         self._kill = kill
-        self.owners: Final = SandboxOwners(engine, persistent, kill, self._on_pause)
+        self.owners: Final = SandboxOwners(engine, persistent, kill, self._stop_if_pause_failed)
         self._clock = engine.clock.source
         self._expires_s: dict[ProcessEntry, float] = {}
         self._next_s = math.inf
@@ -148,11 +148,13 @@ class Sandboxes:
                 sandbox = replace(entry.config.sandbox, is_timed_out=True)
                 entry.config = replace(entry.config, sandbox=sandbox)
             # A pause that is in progress may still fail.
-            self._engine.pauses.request(entry, "pause", partial(self._on_pause, entry), "holder")
+            self._engine.pauses.request(
+                entry, "pause", partial(self._stop_if_pause_failed, entry), "holder"
+            )
         else:
             self._kill(entry, _TIMED_OUT)
 
-    def _on_pause(self, entry: ProcessEntry, error: MaxwellError | None) -> None:
+    def _stop_if_pause_failed(self, entry: ProcessEntry, error: MaxwellError | None) -> None:
         if error is not None and not (entry.exit_status or entry.kill_status or entry.is_stopping):
             entry.warnings.append(error.message)
             # It keeps its disk, but not its memory.

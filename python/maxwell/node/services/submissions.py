@@ -2,6 +2,9 @@
 
 The client waits while a background thread compiles its modules. Processes recovered from the
 previous boot take the same path, without a waiting client.
+
+A submission is a new job or fleet, a *template* from which a batch makes its jobs, the next run of
+a finished batch (`is_retry`), or an attempt that the cluster assigns to this node (`job.epoch`).
 """
 
 from __future__ import annotations
@@ -112,9 +115,6 @@ class SubmissionManager:
     """Validates submissions, queues their compilation and adds their processes.
 
     Args:
-        engine: the node's engine.
-        compile_queue: the compile queue.
-        persistent: the persistent state.
         payers: the funding services.
         batches: receives the submitted batches.
         catalog: the resources that processes may refer to.
@@ -328,9 +328,9 @@ class SubmissionManager:
 
         def is_used(name: str) -> bool:
             return (
-                any(
-                    name in used for used in (self._engine.processes.by_name, self._reserved, taken)
-                )
+                name in self._engine.processes.by_name
+                or name in self._reserved
+                or name in taken
                 or self._batches.queries.reserves(name, is_cluster_job=bool(request.job.epoch))
                 or any(is_member_name(name, template) for template in templates)
             )
@@ -404,11 +404,8 @@ class SubmissionManager:
             rewards = [RewardRow(offer.reward, offer.options).config for offer in work.offers]
             load = partial(self._resources.load, rewards, work.models, directory)
         row = self._recovered.get(pending.previous_number or 0)
-        if (
-            row is not None
-            and (saved := row.continuation) is not None
-            and (saved.checkpoint or row.config.sandbox)
-        ):
+        saved = None if row is None else row.continuation
+        if row is not None and saved is not None and (saved.checkpoint or row.config.sandbox):
             # The driver verifies the checkpoint at the start, so a failure is reported as an exit.
             admitted = admitted_image(row.digest, AdmittedVm(saved.backend, saved.is_emulated))
             compiled = CompileResult(self._submitted, {row.config.name: admitted}, None)

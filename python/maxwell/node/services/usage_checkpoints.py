@@ -7,7 +7,8 @@ this node has a cluster job's account, the call also waits until its ledger is r
 The stored reservation covers the call's cost, so its settlement needs no commit of its own. It is
 part of the next one, at the latest when the epoch ends or a client is told anything.
 
-The cluster's copy includes the job's unused lease, so calls within a lease need no write there.
+A job whose account is on another node gets a *lease* from there: an amount that it may spend
+without asking. The cluster's copy includes the unused lease, so calls within it need no write.
 A task without limits of its own does not even need that, because its account's ledger has its bill.
 """
 
@@ -67,10 +68,7 @@ class Checkpoints(UsageStore):
     """Persists usage in the node's database and replicates it to the cluster.
 
     Args:
-        engine: the node's engine.
-        persistent: the node's state database.
         send: passes a checkpoint to the API process, which writes it to the cluster store.
-        usage: the daily usage.
         state: the state directory.
 
     Attributes:

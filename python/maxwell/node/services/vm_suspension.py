@@ -30,8 +30,6 @@ class VmSuspender:
     """Writes VMs to disk, and records those that the next boot continues.
 
     Args:
-        engine: the node's engine.
-        persistent: the persistent state.
         state: the state directory.
 
     Attributes:

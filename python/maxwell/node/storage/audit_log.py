@@ -2,6 +2,9 @@
 
 Each record is committed to the state database in the same transaction as the charges it describes,
 then copied to segment files (`maxwell.records.segments`). `maxwell audit` verifies the segments.
+
+Here a *batch* is a group of events and receipts under one signature, not a batch of tasks. The
+*outbox* holds the committed batches until they are in a file. A process's receipts form a *chain*.
 """
 
 from __future__ import annotations
@@ -93,11 +96,8 @@ class AuditLog(Accounting):
     """Writes the daemon's audit log.
 
     Args:
-        store: the state database.
         directory: the audit log directory; created on the first write.
-        keep: the retention policy.
         signer: overrides the user's signing key, for tests.
-        clock: the node's clock.
         segment_bytes: size at which a segment is rotated.
         backlog_bytes: maximum backlog while segment files are unwritable.
         files: overrides the files in `directory`, for tests.

@@ -80,11 +80,8 @@ class RollbackFence:
         rows = self._rows.load()
         self._progress = rows.get(_ROW, DatabaseVersion())
         fence = _read(self._path)
-        copied = rows.get(_BACKUP_KEY)
-        if copied is not None or (self._progress.boot, self._progress.written_s) < (
-            fence.boot,
-            fence.written_s,
-        ):
+        is_older = (self.boot, self.written_s) < (fence.boot, fence.written_s)
+        if is_older or _BACKUP_KEY in rows:
             when = _format_time(self._progress.written_s)
             raise NodeError(
                 f"the state database is a backup or is out of date: it was written at {when}, and "
@@ -303,7 +300,7 @@ def _read(path: Path) -> DatabaseVersion:
 
 
 def back_up_owners(state: Path, backup: Path) -> None:
-    """Copies a node's records into a backup, or raises `NodeError` (MX2008)."""
+    """Copies the records of who owns each object at a provider into a backup, or raises MX2008."""
     path = state / OWNERS_FILE
     if not path.exists():
         return

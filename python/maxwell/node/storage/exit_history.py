@@ -53,7 +53,6 @@ class ExitHistory:
     """The exited processes of a node. A lookup raises `NodeError` if the archive is unreadable.
 
     Args:
-        persistent: the persistent state.
         logs: the logs that are deleted together with a process's record.
         retention: limits the age and total size of records and logs.
 

@@ -169,6 +169,8 @@ def recover(persistent: PersistentState, meters: MeterFiles, state: Path) -> Rec
     for pid in leases:
         ledger.forget(pid)
     ledger.check({})
+    # Each job continues with its judge, from a checkpoint, from its sandbox's disk or with a
+    # restart; or it is over; or it had not started, and keeps waiting.
     waiting: dict[int, ProcessRow] = {}
     for number, stored in rows.items():
         row = replace(stored, reservations=())

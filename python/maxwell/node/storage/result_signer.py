@@ -10,7 +10,7 @@ import os
 import sqlite3
 import weakref
 from contextlib import closing, suppress
-from itertools import chain, islice
+from itertools import batched, chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -251,9 +251,8 @@ def _digest(log: Path) -> LogDigest:
 
 
 def _entries(table: str, digests: Iterable[tuple[Any, bytes]]) -> Iterator[Changes]:
-    remaining = iter(digests)
-    while part := list(islice(remaining, _ROWS_PER_ENTRY_MAX)):
-        yield Changes(table, part)
+    for part in batched(digests, _ROWS_PER_ENTRY_MAX, strict=False):
+        yield Changes(table, list(part))
 
 
 def _stored_digest(database: sqlite3.Connection, table: str, key: int | str) -> bytes:

@@ -4,6 +4,9 @@ Changes that add credits or complete a request are committed before they are ack
 crash never loses acknowledged credits. Other changes are committed once a second. Spending since
 the last commit is in shared-memory meters, which survive a daemon crash but not a reboot
 (`maxwell.node.storage.shared_memory_counters`).
+
+A change that must be committed before any message is *binding*. The reservation of a model call
+can instead be appended to the *redo log*, which is cheaper, and which the next commit replaces.
 """
 
 from __future__ import annotations
@@ -498,11 +501,8 @@ class PersistentState:
             self._boot = msgspec.structs.replace(self._boot, last_pid=self._process_table.last_pid)
             self.boot_table[SINGLETON_KEY] = self._boot
         for reward, memory in self._paid.memories():
-            for key, value in memory.take_news().items():
-                if value is None:
-                    del self.results[result_name(reward, key)]
-                else:
-                    self.results[result_name(reward, key)] = value
+            news = memory.take_news().items()
+            self.results.apply({f"{reward}{KEY_SEPARATOR}{key}": value for key, value in news})
 
     def _stage_dollar_limits(
         self,
@@ -553,11 +553,6 @@ def balance_key(name: str) -> Key:
     """Converts a database key to a ledger key."""
     kind, _, rest = name.partition(":")
     return cast("BalanceClass", kind), rest
-
-
-def result_name(reward: str, key: str) -> str:
-    """Returns the database key of a paid result."""
-    return f"{reward}{KEY_SEPARATOR}{key}"
 
 
 def _is_final_exit(entry: ProcessEntry) -> bool:

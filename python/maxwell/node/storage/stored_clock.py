@@ -28,7 +28,6 @@ class StoredClock:
     """Loads and saves the engine's clock.
 
     Args:
-        store: the state database.
         written_s: when a database without a stored clock was last written; 0 if it is new.
     """
 

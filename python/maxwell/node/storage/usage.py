@@ -54,9 +54,7 @@ class UsageTracker:
     """Aggregates process usage by UTC day and account.
 
     Args:
-        store: the state database.
         retention_days: days to retain, including today.
-        clock: the node's clock.
 
     Attributes:
         since_start: usage per account since startup, with that of its grants, for metrics. Accounts
@@ -209,10 +207,8 @@ class UsageTracker:
     def put(self, key: str, row: UsageRow | None) -> None:
         """Replaces or deletes a row of `days`, when a ledger moves between nodes."""
         day, account = split_usage_key(key)
-        accounts, rows = (
-            self._accounts.setdefault(day, set()),
-            self._rows if day == self.day else {},
-        )
+        accounts = self._accounts.setdefault(day, set())
+        rows = self._rows if day == self.day else {}
         if row is None:
             accounts.discard(account)
             rows.pop(account, None)

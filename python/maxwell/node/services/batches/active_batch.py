@@ -1,4 +1,8 @@
-"""An unfinished batch, with the state that a node keeps only in memory."""
+"""An unfinished batch, with the state that a node keeps only in memory.
+
+Its next job can be delayed in two ways. A *wait* is for funds. A *hold* is for room: memory,
+cores, the provider's rate limit, or its turn among batches. Its *standing* is its rank among them.
+"""
 
 from __future__ import annotations
 

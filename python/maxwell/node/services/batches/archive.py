@@ -1,4 +1,8 @@
-"""Retains a node's finished batches, for reports, retries and late corrections."""
+"""Retains a node's finished batches, for reports, retries and late corrections.
+
+A task whose node was lost has a *provisional* result, which is corrected if that node returns. The
+cost of a task whose calls a crash interrupted can also change after its batch has finished.
+"""
 
 from __future__ import annotations
 

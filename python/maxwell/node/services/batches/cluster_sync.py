@@ -1,4 +1,8 @@
-"""Serves the cluster's submitter, which runs the jobs of portable batches and reports the exits."""
+"""Serves the cluster's submitter, which runs the jobs of portable batches and reports the exits.
+
+The submitter runs in the API process, and polls with `SyncBatches`. The result of a job whose node
+is lost is *provisional*: it counts at once, and a *correction* replaces it if that node returns.
+"""
 
 from __future__ import annotations
 

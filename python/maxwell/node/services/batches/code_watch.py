@@ -1,4 +1,9 @@
-"""Notices edits of a running batch's code, so that its score does not mix versions unseen."""
+"""Notices edits of a running batch's code, so that its score does not mix versions unseen.
+
+An edit of the agent or of the judge stops the batch, unless the judge has not been used yet. But
+jobs that share a directory may write files that look like code. Such a file is recorded as their
+*work*, and is no longer watched.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +48,6 @@ class CodeWatch:
 
     Args:
         core: the batch, whose template has its code.
-        clock: the node's clock.
         save_template: stores that template after a change.
     """
 

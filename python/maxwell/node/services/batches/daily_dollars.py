@@ -1,7 +1,8 @@
 """Applies `market.daily_plan` to the judged batches of each account that has a daily limit.
 
 The node that holds an account also holds its batches and pays for their calls on every node, so a
-plan covers the whole cluster.
+plan covers the whole cluster. The batches that share a limit are *rivals*. Each makes a *claim*
+from its results and costs so far, and the plan gives it an *allowance* of tasks to start.
 """
 
 from __future__ import annotations

@@ -78,8 +78,6 @@ class BatchRegistry:
     """The unfinished batches. Each change to one must be followed by `save`.
 
     Args:
-        engine: the node's engine.
-        persistent: the persistent state.
         archive: receives the batches that finish.
         sponsors: keeps a batch's rewards open until then.
         publish: sends a batch's lifecycle event to the API process.

@@ -36,8 +36,6 @@ class BatchServices:
     """The parts, which share one `BatchRegistry`.
 
     Args:
-        engine: the node's engine.
-        persistent: the persistent state.
         sponsors: keeps a batch's rewards open until the batch finishes.
         publish: sends a batch's lifecycle event to the API process.
         publish_job: does the same for one of its jobs.

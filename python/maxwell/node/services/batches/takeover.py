@@ -1,4 +1,8 @@
-"""Receives and gives up batches when their accounts move between nodes."""
+"""Receives and gives up batches when their accounts move between nodes.
+
+A batch is stored with its account, on that account's *home* node. While the home is down, another
+node *adopts* both from the replicated ledger, and gives them back when the home returns.
+"""
 
 from __future__ import annotations
 
