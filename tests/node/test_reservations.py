@@ -83,6 +83,15 @@ def test_revoked_reservation_is_not_extended_before_it_is_closed(node):
     assert ask(node, ExtendGrant(share, 5 * J, 5 * J)) == {}
 
 
+def test_revoked_reservation_leaves_no_gpu_totals(node):
+    ask(node, Reserve("default", J, count=2))
+    (name,) = node.grants.rows
+    (kept,) = ask(node, Reserve("default", J))
+    node.grants.revoke(name)
+    node.reservations.finish_revoked()
+    assert list(node.reservations._gpu_uj) == [kept]
+
+
 def test_bill_for_accounts_held_elsewhere_is_refused(node):
     with pytest.raises(NodeError):
         ask(node, Settle([Bill("0123.0", 5)], home="b"))

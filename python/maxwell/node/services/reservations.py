@@ -142,6 +142,7 @@ class ReservationManager:
         for share, payer in self._calls.payers.items():
             if self._find(share) is None:
                 self._calls.finish(share, payer, None)
+        self._gpu_uj = {share: uj for share, uj in self._gpu_uj.items() if self._find(share)}
 
     def _require_home(self, home: str) -> None:
         """Raises unless this node holds a home's accounts. Else its shares would seem settled."""
