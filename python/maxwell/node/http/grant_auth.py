@@ -274,7 +274,9 @@ def read_grant_terms(body: NewGrant) -> MakeGrant:
     lasts_s = parse_duration_ns(body.expires, what="expires") // 1_000_000_000
     if energy_uj == 0 or not lasts_s:
         raise ConfigError(
-            f"{'energy' if energy_uj == 0 else 'expires'}: must be greater than zero",
+            "energy: must be greater than zero"
+            if energy_uj == 0
+            else "expires: must be at least 1 s",
             code="MX1006",
             hint='use an energy such as "50 J" and an expiry such as "7 d"',
         )
