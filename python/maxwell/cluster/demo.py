@@ -67,9 +67,7 @@ class ClusterSnapshot:
 def run_demo(count: int, emit: Callable[[str], None]) -> bool:
     """Runs the demo and returns whether jobs migrated off the overheating node.
 
-    Args:
-        count: the number of nodes.
-        emit: called with each line of output.
+    It starts `count` nodes, and calls `emit` with each line of output.
 
     Raises:
         MaxwellError: a node or the server did not start.

@@ -83,8 +83,6 @@ class Member:
     """Runs this node's cluster services.
 
     Attributes:
-        name: the node name.
-        reconciler: the reconciler.
         relay: sends requests to peers.
         retained_ids: IDs of jobs that must not be pruned until their batch has counted them.
     """

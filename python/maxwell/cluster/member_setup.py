@@ -47,16 +47,7 @@ def join(
     uploads: UploadStore,
     host: MemberHost | None = None,
 ) -> ClusterService:
-    """Builds the cluster member and its HTTP applications.
-
-    Args:
-        config_json: a JSON-encoded `ClusterConfig`.
-        engine: the local engine client.
-        history: the node's history.
-        logs: the process log directory.
-        uploads: the upload store.
-        host: the machine; by default, this one.
-    """
+    """Builds the cluster member and its HTTP applications. `host` defaults to this machine."""
     config = msgspec.json.decode(config_json, type=ClusterConfig)
     host = host or MemberHost()
     host.bundle = load_bundle(config.bundle) if config.bundle else None

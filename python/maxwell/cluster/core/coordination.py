@@ -68,7 +68,7 @@ class Coordination:
     def place(self, row: JobRow, now_ms: int, actions: list[Action]) -> None:
         """Claims a waiting job for this node, or offers the job to a peer."""
         is_offered_here = row.node == self._members.name
-        if not (is_offered_here or self._coordinates(row)):
+        if not (is_offered_here or self._members.coordinates(row)):
             return
         stored, row = row, self._with_checkpoint_checked(row)
         if row.state == "ended":
@@ -82,7 +82,7 @@ class Coordination:
 
     def take_over(self, row: JobRow, actions: list[Action]) -> None:
         """Restarts or ends a job that a peer has claimed, if that peer has failed or left."""
-        if row.awaits_its_node or not self._is_orphaned(row) or not self._coordinates(row):
+        if row.awaits_its_node or not self._is_orphaned(row) or not self._members.coordinates(row):
             return
         job = job_facts(row)
         exited = replace(NODE_LOST, has_unjudged_work=ended_with_saved_work(row) is not None)
@@ -146,6 +146,3 @@ class Coordination:
         """Returns whether a job's node is down, by a status that is no older than its claim."""
         node = self._members.nodes.get(row.node)
         return node is None or (not node.is_up and node.epoch >= row.epoch)
-
-    def _coordinates(self, row: JobRow) -> bool:
-        return self._members.ring.coordinator_of(row.home) == self._members.name

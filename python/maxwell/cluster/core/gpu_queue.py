@@ -35,14 +35,11 @@ class GpuQueue:
 
     def track(self, name: str, row: JobRow | None) -> None:
         """Adds a job to the queue, or forgets one that no longer belongs in it."""
-        if row is not None and row.gpus and row.state == "waiting" and self._coordinates(row):
+        if row and row.gpus and row.state == "waiting" and self._members.coordinates(row):
             self._waiting.setdefault(name, {})
             self.needs_pass = True
         else:
             self._waiting.pop(name, None)
-
-    def _coordinates(self, row: JobRow) -> bool:
-        return self._members.ring.coordinator_of(row.home) == self._members.name
 
     def place(self, row: JobRow, now_ms: int, actions: list[Action]) -> None:
         """Accepts an offer to this node, or withdraws one that was not accepted in time."""

@@ -148,6 +148,10 @@ class Membership:
                 self.name_claims[name] = row.name
         return True
 
+    def coordinates(self, row: JobRow) -> bool:
+        """Returns whether this node is a job's coordinator; see `Ring.coordinator_of`."""
+        return self.ring.coordinator_of(row.home) == self.name
+
     def claim_of(self, name: str) -> str:
         """Returns the node whose current heartbeat claims a name, or an empty string."""
         node = self.name_claims.get(name, "")

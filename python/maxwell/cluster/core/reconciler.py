@@ -52,7 +52,6 @@ class Reconciler:
     """Passes store updates and time to its parts, and collects their actions.
 
     Args:
-        name: the node name.
         node_id: the ID of the node's state directory.
         rng: the random generator for sampling nodes.
         instance: see `NodeRow.instance`.
@@ -255,9 +254,8 @@ class Reconciler:
             if self.may_assign(now_ms):
                 self.queue.end_stall(now_ms, actions)
         local = (cache.unsettled.get(name) for name in cache.attempts)
-        if (
-            has_evacuees := any(row and row.discount_ppm for row in local)
-        ) != self.metrics.has_evacuees:
+        has_evacuees = any(row and row.discount_ppm for row in local)
+        if has_evacuees != self.metrics.has_evacuees:
             self.metrics = replace(self.metrics, has_evacuees=has_evacuees)
             self.request_heartbeat()
         for row in filter(None, self._due.take().values()):

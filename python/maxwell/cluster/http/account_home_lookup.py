@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-import msgspec
 from starlette.routing import Route
 
-from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
+from maxwell.cluster.http.peer_process_lookup import PeerProcesses, ask_peer
 from maxwell.cluster.ledger.store import LEDGER_SCHEMAS
 from maxwell.config.account_names import is_qualified, join_account, split_account
-from maxwell.errors import GrantError, MaxwellError, NodeError, choices_hint
+from maxwell.errors import GrantError, NodeError, choices_hint
 from maxwell.market.grants.token import PREFIX, grant_of, read_grant, trusted_issuer
 from maxwell.node.http.grant_auth import ADOPTED_ISSUERS, issuer_key, issuer_key_for
 from maxwell.node.http.responses import json_response
@@ -99,10 +97,8 @@ class HomeNodes:
         responses: dict[str, T] = {}
 
         async def get(node: str) -> None:
-            with suppress(MaxwellError):
-                relay = self._member.relay
-                response = await relay.request(node, "GET", path, timeout_s=PEER_TIMEOUT_S)
-                responses[node] = msgspec.json.decode(response.body, type=kind)
+            if (response := await ask_peer(self._member, node, path, kind)) is not None:
+                responses[node] = response
 
         live = set(self._live_peers.nodes)
         await asyncio.gather(*map(get, live if nodes is None else live.intersection(nodes)))

@@ -56,7 +56,7 @@ class JobFunding:
         if row.node == row.home == holder:
             return await self._credit_local(row.name, credits)
         account = self._member.reconciler.account_of(row)
-        top_up = TopUp(await self._member.billing.reserve(account, credits), credits)
+        top_up = TopUp(await self._member.billing.shares.reserve(account, credits), credits)
 
         async def is_unused() -> bool:
             return self._has_attempt_ended(row)

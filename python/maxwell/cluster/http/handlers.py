@@ -178,10 +178,8 @@ class LocalHandlers(Handlers):
 
     @property
     def _is_evacuating(self) -> bool:
-        return (
-            self._member.reconciler.leases.is_draining
-            or self._member.reconciler.leases.is_overheated
-        )
+        leases = self._member.reconciler.leases
+        return leases.is_draining or leases.is_overheated
 
     def _describe_pending_move(self, row: JobRow) -> str:
         """Explains why a running job is still on this node, if it should leave."""
@@ -264,9 +262,7 @@ class LocalHandlers(Handlers):
         result = await self._engine.request(funding, messages.ProcessList)
         if result.is_cluster_batch:
             await JobFunding(self._member, self._engine).follow_total(result.processes[0])
-            assert self._engine.replication is not None
-            async with self._engine.replication(funding):
-                pass
+            await self._await_replication(funding)
         return json_response(self._for_client(result.processes[0]))
 
     async def kill(self, request: Request) -> Response:
@@ -301,10 +297,14 @@ class LocalHandlers(Handlers):
         if result.is_cluster_batch and isinstance(operation, messages.Pause):
             await self.batches.confirm_pause(operation.name)
         elif result.is_cluster_batch:
-            assert self._engine.replication is not None
-            async with self._engine.replication(operation):
-                pass
+            await self._await_replication(operation)
         return result.processes[0]
+
+    async def _await_replication(self, operation: messages.Operation) -> None:
+        """Waits until the cluster has stored the effect of a request that the engine has served."""
+        assert self._engine.replication is not None
+        async with self._engine.replication(operation):
+            pass
 
     async def _set_paused(
         self, request: Request, apply: Callable[[Request], Awaitable[Response]], *, is_paused: bool
@@ -397,13 +397,10 @@ class ClusterHandlers(LocalHandlers):
         await member.wait_until(lambda: not member.is_awaiting_lease)
         if member.is_connected:
             return await self.router.submit(submission)
-        if may_be_stored and member.reconciler.leases.awaits_upgrade:
+        leases = member.reconciler.leases
+        if may_be_stored and leases.awaits_upgrade:
             raise outdated_peers_error(member.reconciler.membership.ring)
-        if (
-            may_be_stored
-            and not member.reconciler.leases.has_name_conflict
-            and await self._has_joined()
-        ):
+        if may_be_stored and not leases.has_name_conflict and await self._has_joined():
             raise cluster_timeout_error("the job was not submitted")
         is_restarted = (submission.process or {}).get("restart", "never") != "never"
         if may_be_stored and (submission.carry or is_restarted):  # It must outlive this node.
@@ -630,11 +627,8 @@ class ClusterHandlers(LocalHandlers):
         def latest() -> JobRow:
             return reconciler.with_local_state(member.jobs.get(row.name, row))
 
-        if (
-            row.state != "waiting"
-            or not reconciler.assignment.is_queued(row)
-            or not reconciler.pick_node(row)
-        ):
+        is_queued = row.state == "waiting" and reconciler.assignment.is_queued(row)
+        if not (is_queued and reconciler.pick_node(row)):
             return row
         reconciler.amend(row.name, row.id, lambda now: replace(now, is_urgent=True))
         member.wake()

@@ -47,12 +47,7 @@ def spread_out(candidates: Iterator[str], known: Container[str]) -> Iterator[str
 
 
 class JobRegistration:
-    """Adds new jobs to the cluster store.
-
-    Args:
-        member: the local cluster member.
-        is_live: returns whether any live process, including a pinned one, has a given name.
-    """
+    """Adds new jobs to the cluster store. `is_live` tells whether a live process has a name."""
 
     def __init__(self, member: Member, is_live: Callable[[str], Awaitable[bool]]) -> None:
         self._member = member
@@ -64,9 +59,7 @@ class JobRegistration:
     async def register(self, row: JobRow, *, is_named: bool) -> JobRow:
         """Registers a job under an unused name and returns its row.
 
-        Args:
-            row: the job, with its requested name or name prefix.
-            is_named: whether the exact name is required.
+        Unless the job `is_named`, `row.name` is only the start of that name.
 
         Raises:
             NodeError: MX2005 if the name is taken, MX2030 if the cluster is unreachable, MX2034 if
@@ -171,8 +164,9 @@ class _PendingRegistration:
         target = assignment.first_node(row)
         if target == row.home or row.grants:
             return target
+        account = member.reconciler.account_of(row)
         try:
-            grant = await member.billing.reserve(member.reconciler.account_of(row), row.funds)
+            grant = await member.billing.shares.reserve(account, row.funds)
         except InsufficientEnergy:
             local = member.reconciler.nodes.get(member.name)
             if row.gpus and local is not None and assignment.is_eligible(row, local):

@@ -49,14 +49,14 @@ class JobLocator:
         if member.pinned.is_live(name) and name not in member.reconciler.attempts:
             return None  # A local pinned process with this name takes precedence.
         row = await member.find_job(name)
-        if (
-            row is not None
-            and row.state == "ended"
-            and (row.superseded_on or await self._member.pinned.is_used_by_peer(name))
+        if row is None:
+            return None
+        if row.state == "ended" and (
+            row.superseded_on or await member.pinned.is_used_by_peer(name)
         ):
             return None  # A pinned process has reused the name.
-        if row is None or row.node == self._member.name:
-            return None if row is None else self._member.reconciler.with_local_state(row)
+        if row.node == member.name:
+            return member.reconciler.with_local_state(row)
         return await self._refresh_reserved(row)
 
     async def _refresh_reserved(self, row: JobRow) -> JobRow:
@@ -125,7 +125,7 @@ class JobLocator:
         next_chunk: asyncio.Future[bytes | None] | None = None
         try:
             while True:
-                next_chunk = asyncio.ensure_future(_next(chunks))
+                next_chunk = asyncio.ensure_future(anext(chunks, None))
                 await asyncio.wait([next_chunk, node_down], return_when=asyncio.FIRST_COMPLETED)
                 if not next_chunk.done():
                     raise NodeError(f"node {node} is not responding", code="MX2031")
@@ -176,7 +176,3 @@ class JobLocator:
             lookup = messages.GetProcess(name, suggests=False)
             return (await self._engine.request(lookup, messages.ProcessList)).processes[0]
         return None
-
-
-async def _next(chunks: AsyncIterator[bytes]) -> bytes | None:
-    return await anext(chunks, None)

@@ -48,7 +48,7 @@ class JobKiller:
     async def kill(self, row: JobRow, reason: str) -> Response:
         """Kills a job on any node."""
         if row.state == "ended":
-            raise _exited_error(row.name)
+            raise exited_error(row.name)
         if row.state == "running" and row.node == self._member.name:
             return await self.kill_local(row.name, reason)
         if self._runs_on_peer(row):
@@ -73,7 +73,7 @@ class JobKiller:
         elif row is not None and row.state != "ended":
             job_id = row.id
         else:
-            raise _exited_error(name)
+            raise exited_error(name)
         try:
             stored = await self._store(name, job_id, reason, failure)
         except NodeError:
@@ -83,7 +83,7 @@ class JobKiller:
         if response is not None:
             return response
         if stored is None:
-            raise _exited_error(name)
+            raise exited_error(name)
         return self._status(stored)
 
     async def _store(self, name: str, job_id: str, reason: str, failure: str) -> JobRow | None:
@@ -122,7 +122,7 @@ def _with_kill(reason: str, row: JobRow) -> JobRow:
     return replace(row, kill_reason=reason)
 
 
-def _exited_error(name: str) -> NodeError:
+def exited_error(name: str) -> NodeError:
     return NodeError(
         f"process {name!r} has exited", code="MX2002", hint=f"run `maxwell why {name}` for details"
     )

@@ -46,18 +46,16 @@ class NodeHandlers:
             Route(f"{NODES}/{{name}}/fan", self.simulate_fan_failure, methods=["POST"]),
         ]
 
-    async def nodes(self, request: Request) -> Response:
+    async def nodes(self, _request: Request) -> Response:
         """Lists the cluster's nodes, sorted by name."""
-        del request
         current = await current_nodes(self._member)
         rows = self._member.reconciler.members if current is None else current
         return json_response(
             [self._record(rows[n], is_stale=current is None) for n in sorted(rows)]
         )
 
-    async def membership(self, request: Request) -> Response:
+    async def membership(self, _request: Request) -> Response:
         """Describes this node's contact with the cluster."""
-        del request
         return json_response(membership_of(self._member))
 
     async def remove(self, request: Request) -> Response:

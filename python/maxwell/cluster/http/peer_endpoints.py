@@ -136,7 +136,7 @@ class PeerHandlers:
         digest, files = request.path_params["digest"], self._member.files
         size = await asyncio.to_thread(lambda: files.store_with(digest).find(digest))
         if size is None:
-            raise _missing()
+            raise NodeError("file not found on this node", code="MX2032")
         return Response(str(size))
 
     async def file(self, request: Request) -> Response:
@@ -178,12 +178,7 @@ class PeerHandlers:
         """Starts or cancels draining this node."""
         return await self._nodes.drain_local(await read_json_body(request, Drain))
 
-    async def simulate_fan_failure(self, request: Request) -> Response:
+    async def simulate_fan_failure(self, _request: Request) -> Response:
         """Simulates a fan failure on this node."""
-        del request
         self._member.thermal.fail_fan()
         return Response(status_code=204)
-
-
-def _missing() -> NodeError:
-    return NodeError("file not found on this node", code="MX2032")

@@ -17,7 +17,16 @@ if TYPE_CHECKING:
 PEER_TIMEOUT_S: Final = 3.0
 """Timeout after which an unresponsive peer is skipped."""
 
-_process_decoder: Final = msgspec.json.Decoder(api.Process)
+
+async def ask_peer[T](
+    member: Member, node: str, path: str, kind: type[T], *, timeout_s: float = PEER_TIMEOUT_S
+) -> T | None:
+    """Returns a peer's answer to a GET request, or None if it fails or does not answer."""
+    try:
+        response = await member.relay.request(node, "GET", path, timeout_s=timeout_s)
+    except MaxwellError:
+        return None
+    return msgspec.json.decode(response.body, type=kind)
 
 
 class PeerProcesses:
@@ -67,9 +76,4 @@ class PeerProcesses:
         return process.outcome is None, supersedes_job, is_last_attempt, process.submitted_at
 
     async def _query(self, node: str, name: str) -> api.Process | None:
-        try:
-            path = process_path(name)
-            response = await self._member.relay.request(node, "GET", path, timeout_s=PEER_TIMEOUT_S)
-        except MaxwellError:
-            return None  # No such process, or the peer is unreachable.
-        return _process_decoder.decode(response.body)
+        return await ask_peer(self._member, node, process_path(name), api.Process)

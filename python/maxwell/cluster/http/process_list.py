@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlencode
@@ -16,8 +15,7 @@ from maxwell.batch.active_usage import with_active_usage
 from maxwell.cluster.core.job_status import listed_row, process_of, with_delivery, with_row_details
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.keys.bills import KeyBills
-from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
-from maxwell.errors import MaxwellError
+from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, ask_peer
 from maxwell.node.http.responses import json_response
 from maxwell.node.rpc import messages
 from maxwell.records.api import models as api
@@ -104,12 +102,8 @@ class ProcessLister:
     async def _list_peer(
         self, node: str, wanted: messages.ListProcesses, timeout_s: float
     ) -> _Listing:
-        relay = self._member.relay
-        with suppress(MaxwellError):
-            query = urlencode({"all": int(wanted.all), "prefix": wanted.prefix})
-            reply = await relay.request(node, "GET", f"{LISTING_PATH}?{query}", timeout_s=timeout_s)
-            return msgspec.json.decode(reply.body, type=_Listing)
-        return _Listing()
+        path = f"{LISTING_PATH}?{urlencode({'all': int(wanted.all), 'prefix': wanted.prefix})}"
+        return await ask_peer(self._member, node, path, _Listing, timeout_s=timeout_s) or _Listing()
 
     async def _serve(self, request: Request) -> Response:
         query = request.query_params

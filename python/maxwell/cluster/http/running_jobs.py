@@ -15,6 +15,7 @@ from starlette.routing import Route
 
 from maxwell.cluster.core.job_status import process_of
 from maxwell.cluster.core.state_schema import JobRow
+from maxwell.cluster.http.kill import exited_error
 from maxwell.cluster.http.row_updates import update_row
 from maxwell.errors import NodeError
 from maxwell.node.http.job_access import START_TIMEOUT_S, not_ready_error
@@ -85,11 +86,7 @@ class RunningJobRouter:
         deadline_s = self._member.clock.monotonic_s() + START_TIMEOUT_S
         while (row := await self._locator.job(request)) is not None:
             if row.state == "ended":
-                raise NodeError(
-                    f"process {name!r} has exited",
-                    code="MX2002",
-                    hint=f"run `maxwell why {name}` for details",
-                )
+                raise exited_error(name)
             if row.state == "running" or self._locator.is_lost(row):
                 return row.node
             if action in {"pause", "resume"} and (

@@ -22,7 +22,6 @@ from maxwell.cluster.http.batches.directories import earlier_attempts
 from maxwell.cluster.http.batches.submitter import BatchSubmitter
 from maxwell.cluster.http.job_registration import JobRegistration, spread_out
 from maxwell.cluster.http.process_list import ProcessLister
-from maxwell.cluster.jobs.error_boundary import encodable
 from maxwell.cluster.jobs.providers import required_providers
 from maxwell.cluster.jobs.spec import (
     DEFAULT_UMASK,
@@ -58,6 +57,7 @@ from maxwell.node.services.batches.queries import name_kept_error
 from maxwell.records.api.models import CarriedPaths
 from maxwell.runtimes.ignored_secrets import check_ignored_secrets
 from maxwell.util.file_trees.archive.ignore_rules import IgnoreRules
+from maxwell.util.printable_text import encodable
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -147,9 +147,6 @@ class SubmissionRouter:
     """Routes submissions to the cluster or the local engine.
 
     Args:
-        member: the local cluster member.
-        uploads: the upload store.
-        locator: looks up processes on this node and its peers.
         submit_local: submits to the local engine with warnings, and returns the process names.
         engine: stores portable batches.
         killer: kills the jobs of a killed batch.
@@ -374,6 +371,7 @@ class SubmissionRouter:
             vm = replace(vm, excluded=carried.excluded)
             spec = with_relative_masks(spec, carried.path)
         has_bid = config.bid_ppm is not None or config.urgency_millis > URGENCY_MILLIS_DEFAULT
+        needs_memory = vm is not None or "memory_max" in (spec.process or {})
         stored = replace(  # These fields describe the request or the batch, and not a job.
             without_run_options(_without_unused_keys(spec, config)),
             has_default_parallel=False,
@@ -393,9 +391,7 @@ class SubmissionRouter:
             result_streams=result_streams,
             cores=config.cores,
             gpus=config.gpus,
-            memory_bytes=config.memory_max_bytes
-            if vm or "memory_max" in (spec.process or {})
-            else 0,
+            memory_bytes=config.memory_max_bytes if needs_memory else 0,
             is_urgent=has_bid and not config.is_template,
             is_paced=config.has_default_parallel and (is_limited or has_pacing_limit(config)),
             has_default_parallel=config.has_default_parallel,
@@ -488,20 +484,17 @@ class SubmissionRouter:
             return await self._submit_local(submission, warnings)
         stem = config.name
         candidates = batch_names if config.is_template else self._names.candidates
-        for name in (
-            (stem,) if "name" in process else spread_out(candidates(stem), self._member.jobs)
-        ):
+        is_named = "name" in process
+        for name in (stem,) if is_named else spread_out(candidates(stem), self._member.jobs):
             row = await self._member.find_job(name)
-            if "name" not in process and (
-                row is not None or await self._locator.local_process(name) is not None
-            ):
+            if not is_named and (row or await self._locator.local_process(name)):
                 continue  # Reusing an exited process's name would hide its status and logs.
-            is_resubmission = "name" in process and pinned.is_live(name)
+            is_resubmission = is_named and pinned.is_live(name)
             if not is_resubmission and (await self._is_taken(name) or pinned.is_live(name)):
                 continue
             is_new = not (is_resubmission or submission.is_retry)
             if is_new and await self._peer_keeps_batch(name, config):  # The engine checks its own.
-                if "name" in process:
+                if is_named:
                     raise name_kept_error(name)
                 continue
             if config.is_template and not is_resubmission:
@@ -589,9 +582,8 @@ class SubmissionRouter:
         await member.wait_until(lambda: self._is_placed(row), timeout_s=PLACEMENT_TIMEOUT_S)
 
     def _is_placed(self, row: JobRow) -> bool:
-        reconciler, current = self._member.reconciler, self._member.jobs.get(row.name)
-        is_other = current is not None and current.id != row.id
-        return is_other or (
-            current is not None
-            and reconciler.with_local_state(current).state in ("running", "ended")
-        )
+        """Returns whether a job has started, has ended, or has lost its row to another job."""
+        if (current := self._member.jobs.get(row.name)) is None:
+            return False
+        state = self._member.reconciler.with_local_state(current).state
+        return current.id != row.id or state in ("running", "ended")

@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import InternalError, MaxwellError, NodeError
+from maxwell.util.printable_text import encodable
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Generator
@@ -21,11 +22,6 @@ def log(text: str) -> None:
     """Writes a line to the node's log, unless the log's disk is full."""
     with suppress(OSError):
         os.write(sys.stderr.fileno(), f"maxwell: {encodable(text)}\n".encode())
-
-
-def encodable(text: str) -> str:
-    """Escapes the surrogates of non-UTF-8 file names, which JSON cannot encode."""
-    return text.encode(errors="backslashreplace").decode()
 
 
 def as_job_error(error: Exception) -> MaxwellError:

@@ -12,7 +12,7 @@ from nats.errors import Error as NatsError
 
 from maxwell.client.upload_selection import BLOCK_BYTES
 from maxwell.cluster.core.job_status import has_kept_result
-from maxwell.cluster.jobs.error_boundary import encodable, log, log_errors
+from maxwell.cluster.jobs.error_boundary import log, log_errors
 from maxwell.cluster.jobs.file_replicas import FileReplicas
 from maxwell.cluster.jobs.peer_files import (
     FILES_PATH,
@@ -24,6 +24,7 @@ from maxwell.cluster.jobs.peer_files import (
 from maxwell.cluster.jobs.result_delivery import ResultDelivery
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.node.storage.uploads import InsufficientStorage
+from maxwell.util.printable_text import encodable
 from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
@@ -103,7 +104,6 @@ class JobFiles:
         A download continues if the caller is cancelled.
 
         Args:
-            digests: the files.
             sources: the nodes to ask first.
             verify: whether to check local copies and replace corrupt ones.
             is_exhaustive: whether to ask every node if neither those nor the nearest have a file.

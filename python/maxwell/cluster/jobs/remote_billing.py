@@ -101,17 +101,10 @@ class RemoteBilling:
         return set(filter(self.holds, (self._member.name, *adopted)))
 
     async def check_account(self, account: str) -> None:
-        """Checks that an account exists on this node.
-
-        Raises:
-            NodeError: MX2002 if it does not.
-        """
+        """Raises `NodeError` (MX2002) unless an account exists on this node."""
         if account == messages.DEFAULT_ACCOUNT:
             return
-        listing = (
-            await self._engine.request(messages.ListAccounts(), messages.AccountList)
-        ).accounts
-        names = [item.name for item in listing]
+        names = [item.name for item in await self._accounts()]
         if account not in names:
             raise NodeError(
                 f"account {account!r} not found", code="MX2002", hint=choices_hint(account, names)
@@ -121,20 +114,21 @@ class RemoteBilling:
         """Returns the credits of an account on this node, or 0 if it does not exist."""
         return sum(item.balance_credits for item in await self._sources(account))
 
+    async def _accounts(self) -> list[Account]:
+        return (await self._engine.request(messages.ListAccounts(), messages.AccountList)).accounts
+
     async def _sources(self, account: str) -> list[Account]:
         """Returns an account, and the one that funds it if it has only a dollar limit."""
-        listing = await self._engine.request(messages.ListAccounts(), messages.AccountList)
-        names = {account}
-        if any(item.name == account and item.is_dollar_only for item in listing.accounts):
+        accounts, names = await self._accounts(), {account}
+        if any(item.name == account and item.is_dollar_only for item in accounts):
             names.add(join_account(messages.DEFAULT_ACCOUNT, split_account(account).home))
-        return [item for item in listing.accounts if item.name in names]
+        return [item for item in accounts if item.name in names]
 
     async def has_daily_limit(self, account: str) -> bool:
         """Returns whether an account on this node has a daily limit."""
-        listing = await self._engine.request(messages.ListAccounts(), messages.AccountList)
         return any(
             item.name == account and item.daily_spend_max_microusd is not None
-            for item in listing.accounts
+            for item in await self._accounts()
         )
 
     async def expects_credits(self, account: str) -> bool:
@@ -148,14 +142,6 @@ class RemoteBilling:
         if not job.funding.has_working_balance:
             return job.funds_uj
         return (await self._engine.request(messages.SizeShare(job), messages.ShareSize)).credits
-
-    async def reserve(self, account: str, credits: int) -> str:
-        """Reserves energy for one run of a job on another node, and returns the share's ID.
-
-        Raises:
-            InsufficientEnergy: MX1301 if the account balance is too low.
-        """
-        return await self.shares.reserve(account, credits)
 
     async def extend(self, request: ExtendGrant) -> Shares:
         """Extends a share, and returns it unless it has ended."""
@@ -338,8 +324,8 @@ class RemoteBilling:
         return node is not None and node.is_removed
 
     def _is_stranded(self, row: JobRow) -> bool:
-        is_claimed = row.is_claimed
-        return is_claimed and row.restart == "never" and self._is_removed(row.node)
+        """Returns whether a job waits for a node that will not return."""
+        return row.is_claimed and row.restart == "never" and self._is_removed(row.node)
 
     async def _maintain(self, name: str) -> None:
         reconciler = self._member.reconciler
@@ -403,7 +389,7 @@ class RemoteBilling:
         """Reserves a share, and ends a job whose account can never pay for its restart."""
         reconciler = self._member.reconciler
         account = reconciler.account_of(row)
-        reserve = self.shares.reserve_with_others if row.batch else self.reserve
+        reserve = self.shares.reserve_with_others if row.batch else self.shares.reserve
         try:
             return await reserve(account, row.funds)
         except MaxwellError as error:
@@ -427,10 +413,9 @@ class RemoteBilling:
         listed = await self._engine.request(messages.ListGrants(), messages.GrantList)
         if any((one.holder, one.account) == (HOLDER, account) for one in listed.grants):
             return True
-        listing = await self._engine.request(messages.ListAccounts(), messages.AccountList)
         return any(
             item.name == account and (item.processes or item.balance_credits >= credits)
-            for item in listing.accounts
+            for item in await self._accounts()
         ) or await self.expects_credits(account)
 
     def _add_share(self, share: str, fence: int) -> Amendment:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from functools import partial
-from itertools import starmap
+from itertools import batched, starmap
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -335,10 +335,8 @@ class RowSync:
         now_ms = self._member.now_ms()
         if self._reconciler.has_lease(now_ms):
             excess = self._reconciler.watch.excess_finished_jobs(now_ms, kept_ids, kept_names)
-            for start in range(0, len(excess), DELETES_MAX):
-                await asyncio.gather(
-                    *starmap(self._delete_job, excess[start : start + DELETES_MAX])
-                )
+            for group in batched(excess, DELETES_MAX, strict=False):
+                await asyncio.gather(*starmap(self._delete_job, group))
 
     async def _delete_job(self, name: str, revision: int) -> None:
         assert self.store is not None

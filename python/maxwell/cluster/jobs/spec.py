@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.cluster.jobs.error_boundary import encodable
 from maxwell.config.job_options import FILE_KEYS, JOB_OPTIONS
 from maxwell.config.module_resolver import resolve_file, resolve_module
 from maxwell.config.tasks import split_workdir
 from maxwell.errors import ConfigError, MaxwellError
 from maxwell.node.http.validation import read_submission
+from maxwell.util.printable_text import encodable
 
 if TYPE_CHECKING:
     from maxwell.node.rpc.messages import Submit

@@ -50,25 +50,19 @@ class ThermalMigration:
         self._hosted: dict[int, str] = {}
 
     async def run(self, shared: bytes) -> None:
-        """Runs the thermal control loop until shutdown.
-
-        Args:
-            shared: the cluster-wide shared key.
-        """
+        """Runs the thermal control loop until shutdown. `shared` is the cluster-wide key."""
         heat = self._config.heat
         if heat is None:
             return
         from maxwell.heat.live_node_adapter import ThermalController
 
-        idle_mw = int(self._config.idle_mw)
-        full_mw = int(self._config.full_mw)
-        self._power_mw = idle_mw
+        self._power_mw = self._config.idle_mw
         self._controller = controller = ThermalController(
             self._key,
             shared,
             heat,
-            idle_mw=idle_mw,
-            full_mw=full_mw,
+            idle_mw=self._config.idle_mw,
+            full_mw=self._config.full_mw,
             boot=self._member.reconciler.leases.epoch,
             nodes=max(1, len(self._member.reconciler.nodes)),
             power_mw=lambda: self._power_mw,
@@ -177,7 +171,7 @@ class ThermalMigration:
             ):
                 self._job_power_mw[name] = power_mw[name] or self._job_power_mw.get(name, JOB_MW)
                 if row.gpus:  # Its power includes its cards, which do not heat the CPU.
-                    cpu_mw = max(self._power_mw - int(self._config.idle_mw), JOB_MW)
+                    cpu_mw = max(self._power_mw - self._config.idle_mw, JOB_MW)
                     self._job_power_mw[name] = min(self._job_power_mw[name], cpu_mw)
             number = thermal_job_id(row)
             hosted[number] = name

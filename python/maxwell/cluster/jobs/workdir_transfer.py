@@ -123,12 +123,9 @@ def _claim_for_results(claims: ExitStack, root: Path, directory: TaskDirectory |
 
 
 class JobDirectories:
-    """Manages job directories. All methods block on disk I/O.
+    """Manages the jobs' working directories below `root`. All methods block on disk I/O.
 
-    Args:
-        root: the parent of the jobs' working directories.
-        uploads: stores the archives.
-        may_mount: whether `enable_overlays` has succeeded.
+    `uploads` stores the archives, and `may_mount` is the result of `enable_overlays`.
     """
 
     def __init__(self, root: Path, uploads: UploadStore, *, may_mount: bool = False) -> None:

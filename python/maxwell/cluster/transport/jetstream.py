@@ -65,7 +65,6 @@ class ClusterStore:
     """Writes, reads and watches node and job rows in JetStream.
 
     Args:
-        client: a connected NATS client.
         on_node: called with each node row and its revision.
         on_job: called with each job's name, row (None if deleted) and revision.
         on_rollback: called when JetStream has lost acknowledged writes.

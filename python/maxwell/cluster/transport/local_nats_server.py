@@ -11,7 +11,6 @@ import hashlib
 import json
 import os
 import shutil
-import signal
 import socket
 import subprocess
 import sys
@@ -21,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import ConfigError, NodeError
+from maxwell.util.child_process import wait_or_kill
 from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.install_hints import extra_command
 from maxwell.util.user_file_io import put_file
@@ -103,7 +103,6 @@ class LocalServer:
 
     Args:
         directory: the server's data directory.
-        name: the server name.
         ports: the route ports of all clustered servers, this one first; empty if standalone.
         settings: extra configuration lines.
         store: extra JetStream settings.
@@ -200,13 +199,9 @@ class LocalServer:
 
     def close(self) -> None:
         """Stops the server gracefully, killing it after 10 seconds."""
-        if self._process is None:
-            return
-        self._process.send_signal(signal.SIGTERM)
-        try:
-            self._process.wait(10)
-        except subprocess.TimeoutExpired:
-            self.kill()
+        if self._process is not None:
+            self._process.terminate()
+            wait_or_kill(self._process, timeout_s=10)
 
     def __enter__(self) -> Self:
         return self.start()

@@ -222,10 +222,10 @@ class BatchSubmitter:
         """Counts the jobs that have exited and takes new indexes, in one transaction."""
         member = self._member
         homes = member.billing.homes
-        if (
-            self._epoch != member.reconciler.leases.epoch
-        ):  # Another node may have held them meanwhile.
-            self._epoch, self._homes = member.reconciler.leases.epoch, set()
+        epoch = member.reconciler.leases.epoch
+        if self._epoch != epoch:  # The lease has lapsed, so a peer may have held the batches.
+            self._epoch, self._homes = epoch, set()
+        # A full sync loads every batch again. Any other exchanges only changes.
         if is_full := not homes or homes != self._homes:
             self._homes &= homes
             member.billing.shares.keep_only(self._homes)
