@@ -9,7 +9,7 @@ import os
 import signal
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.runtimes.command.kernel_files import read_kernel_file, write_kernel_file
 from maxwell.runtimes.command.process_tree import is_alive
@@ -28,30 +28,16 @@ _US: Final = 1_000
 _LEAF_LINK_COUNT: Final = 2
 
 
-class Cgroup:
-    """The cgroups of one command.
+class Cgroup(NamedTuple):
+    """The directories of one command's cgroups, by controller. `version` is 1 or 2."""
 
-    Args:
-        version: 1 or 2.
-        accounting: the CPU accounting cgroup.
-        freezer: the freezer cgroup, if any.
-        limits: the cgroup that limits the process count, if any.
-        memory: the cgroup with the memory controller, if any.
-    """
-
-    def __init__(
-        self,
-        version: int,
-        accounting: str,
-        freezer: str | None,
-        limits: str | None,
-        memory: str | None,
-    ) -> None:
-        self._version = version
-        self._accounting = accounting
-        self._freezer = freezer
-        self._limits = limits
-        self._memory = memory
+    version: int
+    accounting: str
+    """Counts the CPU time."""
+    freezer: str | None
+    limits: str | None
+    """Limits the process count."""
+    memory: str | None
 
     @classmethod
     def from_address(cls, version: int, accounting: bytes, *others: bytes | None) -> Cgroup:
@@ -62,12 +48,12 @@ class Cgroup:
     @property
     def address(self) -> tuple[int, str, str | None, str | None, str | None]:
         """The constructor arguments that recreate this object in another process."""
-        return self._version, self._accounting, self._freezer, self._limits, self._memory
+        return self.version, self.accounting, self.freezer, self.limits, self.memory
 
     def pids(self) -> list[int]:
         """Returns the PIDs in this cgroup and its nested cgroups."""
         pids: list[int] = []
-        for directory in _walk(self._accounting):
+        for directory in _walk(self.accounting):
             with suppress(OSError):
                 pids += map(int, read_kernel_file(f"{directory}/cgroup.procs").split())
         return pids
@@ -78,24 +64,24 @@ class Cgroup:
         Raises:
             OSError: the cgroup has been removed.
         """
-        if self._version == 1:
-            return int(read_kernel_file(f"{self._accounting}/cpuacct.usage"))
-        text = read_kernel_file(f"{self._accounting}/cpu.stat")
+        if self.version == 1:
+            return int(read_kernel_file(f"{self.accounting}/cpuacct.usage"))
+        text = read_kernel_file(f"{self.accounting}/cpu.stat")
         return int(text.partition(b"usage_usec ")[2].split()[0]) * _US
 
     def freeze(self, frozen: bool) -> None:
         """Freezes or thaws the cgroup, if a freezer is available."""
-        if self._freezer is None:
+        if self.freezer is None:
             return
-        if self._version == 2:
-            write_kernel_file(f"{self._freezer}/cgroup.freeze", str(int(frozen)))
+        if self.version == 2:
+            write_kernel_file(f"{self.freezer}/cgroup.freeze", str(int(frozen)))
         else:
-            write_kernel_file(f"{self._freezer}/freezer.state", "FROZEN" if frozen else "THAWED")
+            write_kernel_file(f"{self.freezer}/freezer.state", "FROZEN" if frozen else "THAWED")
 
     def kill(self) -> int:
         """Sends SIGKILL to all members; returns the number that may not have exited yet."""
         with suppress(OSError):  # `cgroup.kill` needs cgroup v2 and Linux 5.14.
-            write_kernel_file(f"{self._accounting}/cgroup.kill", "1")
+            write_kernel_file(f"{self.accounting}/cgroup.kill", "1")
             return sum(map(is_alive, self.pids()))
         with suppress(OSError):
             self.freeze(True)  # Prevent forks during the kill.
@@ -116,7 +102,7 @@ class Cgroup:
     def remove(self) -> None:
         """Removes the empty cgroups, including nested ones."""
         deadline = time.monotonic() + REMOVE_TIMEOUT_S
-        for top in {*filter(None, (self._limits, self._memory, self._freezer, self._accounting))}:
+        for top in {*filter(None, (self.limits, self.memory, self.freezer, self.accounting))}:
             if _try_remove(top):
                 continue
             for directory in reversed(list(_walk(top))):

@@ -97,7 +97,6 @@ class SupervisorChannel:
         """Prepares the command, which starts on the first call to `allow`.
 
         Args:
-            argv: the command.
             environ: the environment; defaults to the supervisor's.
             cores: how many of `cpus` the command starts on; all by default.
             memory_max: the tree's memory limit in bytes.
@@ -396,7 +395,7 @@ def chosen_meter() -> str:
 
 def _cgroup_settings(group: Cgroup) -> dict[str, object] | None:
     """Returns the files and values used to freeze and meter a cgroup."""
-    version, accounting, freezer, *_ = group.address
+    version, accounting, freezer, *_ = group
     if freezer is None:
         return None
     first = version == 1

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -66,10 +67,8 @@ def _programs(environ: Mapping[str, str]) -> Sequence[str]:
     """Returns the names of the programs that a shell would find."""
     names: set[str] = set()
     for directory in environ.get("PATH", os.defpath).split(":"):
-        try:
+        with suppress(OSError):
             names.update(os.listdir(directory or "."))
-        except OSError:
-            continue
         if len(names) > NAMES_MAX:
             break
     return sorted(names)

@@ -28,22 +28,6 @@ _TOKEN: Final = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 VALUE: Final = re.compile(r"[\t\x20-\x7e\x80-\xff]*")
 """A header value. Control characters are excluded to prevent injection (RFC 9110 §5.5)."""
 _HEAD_END: Final = re.compile(rb"\r?\n\r?\n")
-_RESERVED_HEADERS: Final = frozenset(
-    {
-        "connection",
-        "content-length",
-        "expect",
-        "host",
-        "keep-alive",
-        "proxy-authorization",
-        "proxy-connection",
-        "te",
-        "trailer",
-        "transfer-encoding",
-        "upgrade",
-    }
-)
-"""Request headers that guests cannot set, because they are hop-by-hop or set by the broker."""
 _HOP_HEADERS: Final = frozenset(
     {
         "connection",
@@ -56,6 +40,13 @@ _HOP_HEADERS: Final = frozenset(
     }
 )
 """Hop-by-hop headers, removed from responses before the guest sees them."""
+_RESERVED_HEADERS: Final = _HOP_HEADERS | {
+    "content-length",
+    "expect",
+    "host",
+    "proxy-authorization",
+}
+"""Request headers that guests cannot set, because they are hop-by-hop or set by the broker."""
 RESPONSE_HEAD_BYTES_MAX: Final = 16 << 10
 
 

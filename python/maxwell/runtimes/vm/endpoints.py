@@ -132,26 +132,16 @@ class Connection(Endpoint):
         self._socket.close()
 
 
-class Refusal(Endpoint):
+class Refusal(Connection):
     """A connection that discards its input, so that the client's writes do not fail."""
 
     def __init__(self, connection: socket.socket) -> None:
-        self._connection = Connection(connection)
-        self.fd = self._connection.fd
+        super().__init__(connection, is_durable=False)
 
     def read(self, size: int) -> bytes:
-        if self._connection.read(size):
+        if super().read(size):
             raise BlockingIOError
         return b""
-
-    def write(self, data: bytearray) -> int:
-        return self._connection.write(data)
-
-    def close_write(self) -> None:
-        self._connection.close_write()
-
-    def close(self) -> None:
-        self._connection.close()
 
 
 class Files(Endpoint):

@@ -81,10 +81,7 @@ class Inbound:
         ]
 
     def accept(self, ready: Container[int]) -> None:
-        """Accepts one connection on each ready listener.
-
-        No change set may be in progress: the agent cannot start a process in a frozen cgroup.
-        """
+        """Accepts one connection on each ready listener. No change set may be in progress."""
         for descriptor, service in self._listeners.items():
             if descriptor not in ready or descriptor not in self.descriptors():
                 continue

@@ -89,12 +89,7 @@ _SIGNALS: Final[dict[int, SignalTarget]] = {
 
 
 class Runner:
-    """Runs one VM until its command exits.
-
-    Args:
-        launch: the VM and its command.
-        control: the socket to the supervisor.
-    """
+    """Runs one VM until its command exits. `control` is the socket to the supervisor."""
 
     def __init__(self, launch: Launch, control: int) -> None:
         self._launch = launch

@@ -120,10 +120,9 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         """Returns the arguments and environment that run a command in the sandbox, and its view.
 
         Args:
-            argv: the command.
             environ: the environment, including the gateway's variables.
             cwd: the working directory; defaults to the current one.
-            gateway_address: the gateway's address, or None if there is no gateway.
+            gateway_address: None if there is no gateway.
             dirs: additional directories to mount.
             network: the allowed hosts, if any.
             sockets: the host paths of the guest API's sockets, by environment variable.

@@ -9,6 +9,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from json import loads
 from typing import TYPE_CHECKING, Final
 
+from maxwell.runtimes.command.confine.relay import wait_for_events
 from maxwell.runtimes.outbound.egress_rules import ALL_TRAFFIC, EgressRules
 
 if TYPE_CHECKING:
@@ -81,6 +82,4 @@ class EngineLink:
 
 
 def _is_closed(link: socket.socket, timeout_ms: int | None) -> bool:
-    poller = select.poll()
-    poller.register(link, select.POLLIN)
-    return bool(poller.poll(timeout_ms))
+    return bool(wait_for_events({link.fileno(): select.POLLIN}, timeout_ms))

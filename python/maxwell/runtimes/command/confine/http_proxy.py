@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.runtimes.command.confine.engine_link import EngineLink
 from maxwell.runtimes.command.confine.host_filter import ClosedByClientError, HostFilter
 from maxwell.runtimes.command.confine.own_names import connect_inside, own_addresses
-from maxwell.runtimes.command.confine.relay import Flow
+from maxwell.runtimes.command.confine.relay import Flow, wait_for_events
 from maxwell.runtimes.command.confine.upstream_proxy import (
     UpstreamError,
     UpstreamProxy,
@@ -193,10 +193,9 @@ def _read_server_name(
     """Returns a tunnel's first bytes, and the host that they name if they start a TLS handshake."""
     import ssl
 
-    poller = select.poll()
-    for connection in (client, server):  # In some protocols, the server speaks first.
-        poller.register(connection, select.POLLIN)
-    if not data and client.fileno() in dict(poller.poll()):
+    # In some protocols, the server speaks first.
+    either = dict.fromkeys((client.fileno(), server.fileno()), select.POLLIN)
+    if not data and client.fileno() in wait_for_events(either):
         data = client.recv(HEAD_BYTES_MAX)
     names = [""]
     context, incoming = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.MemoryBIO()
@@ -290,11 +289,9 @@ def _relay(client: socket.socket, server: socket.socket) -> None:
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     flows = [Flow(client, server), Flow(server, client)]
     while flows := [flow for flow in flows if not flow.at_eof]:
-        poller = select.poll()
         masks: dict[int, int] = {}
         for endpoint, event in map(Flow.poll_target, flows):
             masks[endpoint.fileno()] = masks.get(endpoint.fileno(), 0) | event
-            poller.register(endpoint, masks[endpoint.fileno()])
-        poller.poll()
+        wait_for_events(masks)
         for flow in flows:
             flow.forward()

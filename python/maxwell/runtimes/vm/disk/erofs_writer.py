@@ -48,9 +48,7 @@ class _Directory(NamedTuple):
 class ErofsWriter:
     """Fills an empty file. A directory must be added before its content.
 
-    Args:
-        file: the output.
-        owner: the user and group of all entries.
+    `owner` is the user and group of all entries.
     """
 
     def __init__(self, file: BinaryIO, owner: tuple[int, int]) -> None:

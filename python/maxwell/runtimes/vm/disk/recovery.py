@@ -28,7 +28,7 @@ from maxwell.runtimes.vm.monitors.base import BOOT_TIMEOUT_S
 from maxwell.runtimes.vm.monitors.factory import create_monitor
 from maxwell.runtimes.vm.monitors.selection import select_backend
 from maxwell.runtimes.vm.protocol import FILES, Kind, printable
-from maxwell.runtimes.vm.spec import BASE, DISK, Machine, Share
+from maxwell.runtimes.vm.spec import BASE, DISK, Share
 from maxwell.runtimes.vm.streams import Streams, StreamState
 from maxwell.runtimes.vm.timeout import STEP_S, ActiveTimeout
 
@@ -107,7 +107,11 @@ def recover(
             shares, limit_bytes, state, is_recovery=True, is_consistent=is_whole
         )
         stack.enter_context(closing(transfer))
-        machine = _machine(directory, progress, emulate=emulate)
+        machine = boot_files(progress).machine(
+            select_backend(emulate=emulate, progress=progress),
+            memory_mib=_memory_mib(directory),
+            disk_bytes=(directory / DISK).stat().st_size,
+        )
         mode = f"maxwell_recovery={'root' if is_sandbox else 1}"
         monitor = create_monitor(machine, checked_bubblewrap(), mode)
         timeout_s = BOOT_TIMEOUT_S + content_bytes // _BYTES_PER_S_MIN
@@ -156,21 +160,6 @@ def _moved(shares: list[Share], target: str) -> list[Share]:
             hint="choose a new directory",
         )
     return [moved if share.host == first.host else share for share in shares]
-
-
-def _machine(directory: Path, progress: Progress | None, *, emulate: bool) -> Machine:
-    boot = boot_files(progress)
-    return Machine(
-        backend=select_backend(emulate=emulate, progress=progress),
-        kernel=str(boot.kernel),
-        initramfs=str(boot.initramfs),
-        boot_digest=boot.digest,
-        root=str(boot.initramfs),  # Any file serves as the unused image.
-        image_digest="",
-        memory_mib=_memory_mib(directory),
-        vcpus=1,
-        disk_bytes=(directory / DISK).stat().st_size,
-    )
 
 
 def _copy_back(monitor: Monitor, transfer: FileTransfer, timeout: ActiveTimeout) -> None:

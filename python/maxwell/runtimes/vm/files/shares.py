@@ -57,8 +57,6 @@ def plan_shares(
     share of the same host directory. This lists every file, which can take a second.
 
     Args:
-        cwd: the working directory.
-        dirs: additional directories.
         environ: the caller's environment.
         confinement: the paths to protect or hide, and the additional files to mask.
         gateway_variables: the values for provider variables in `.env` files.

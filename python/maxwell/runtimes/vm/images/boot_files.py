@@ -21,7 +21,7 @@ from maxwell.runtimes.vm.images.staging import (
     subdirectory,
     translate_os_errors,
 )
-from maxwell.runtimes.vm.spec import AGENT_PATH, is_static_program
+from maxwell.runtimes.vm.spec import AGENT_PATH, Backend, Machine, is_static_program
 from maxwell.runtimes.vm.storage import cached_digest, file_digest, vm_directory
 from maxwell.util.file_trees.archive.directory_walk import remove_tree
 
@@ -43,6 +43,20 @@ class BootFiles(msgspec.Struct, frozen=True, kw_only=True):
     initramfs: Path
     digest: str
     """Identifies the contents of both files."""
+
+    def machine(self, backend: Backend, *, memory_mib: int, disk_bytes: int = 0) -> Machine:
+        """Returns a machine with one core and no image, which can run only the agent."""
+        return Machine(
+            backend=backend,
+            kernel=str(self.kernel),
+            initramfs=str(self.initramfs),
+            boot_digest=self.digest,
+            root=str(self.initramfs),  # Any file serves as the unused image.
+            image_digest="",
+            memory_mib=memory_mib,
+            vcpus=1,
+            disk_bytes=disk_bytes,
+        )
 
 
 class CpioEntry(NamedTuple):

@@ -21,7 +21,7 @@ from maxwell.runtimes.vm.images.image_file import ImageConfig
 from maxwell.runtimes.vm.images.import_source import Source, parse_source
 from maxwell.runtimes.vm.images.layer_attributes import LayerAttributes
 from maxwell.runtimes.vm.images.names import DEFAULT_NAME, require_name
-from maxwell.runtimes.vm.images.registry import pull
+from maxwell.runtimes.vm.images.registry import Descriptor, Index, pull
 from maxwell.runtimes.vm.images.staging import (
     disk_full_error,
     no_progress,
@@ -86,17 +86,9 @@ class RunConfig(msgspec.Struct, rename="pascal"):
         )
 
 
-class _Descriptor(msgspec.Struct):
-    digest: str
-
-
-class _Index(msgspec.Struct):
-    manifests: tuple[_Descriptor]
-
-
 class _Manifest(msgspec.Struct):
-    config: _Descriptor
-    layers: list[_Descriptor] = []
+    config: Descriptor
+    layers: list[Descriptor] = []
 
 
 class _Config(msgspec.Struct):
@@ -195,7 +187,7 @@ def _convert(
     remove_tree(pulled)
     (staging / "source").unlink(missing_ok=True)
     layout = staging / "layout"
-    (entry,) = _read_json(layout / "index.json", _Index, action).manifests
+    (entry,) = _read_json(layout / "index.json", Index, action).manifests
     manifest = _read_json(_blob_path(layout, entry), _Manifest, action)
     config = _read_json(_blob_path(layout, manifest.config), _Config, action)
     if (config.os, config.architecture) != ("linux", "amd64"):
@@ -295,7 +287,7 @@ def _hint(source: Source) -> str:
     return "check the name, and that it is a container image"
 
 
-def _blob_path(layout: Path, descriptor: _Descriptor) -> Path:
+def _blob_path(layout: Path, descriptor: Descriptor) -> Path:
     algorithm, _, digits = descriptor.digest.partition(":")
     return layout / "blobs" / re.sub(r"\W", "", algorithm) / re.sub(r"\W", "", digits)
 

@@ -34,12 +34,16 @@ _BACKOFF_S_MAX: Final = 600
 _DIGEST: Final = re.compile(r"sha256:([0-9a-f]{64})")
 
 
-class _Descriptor(msgspec.Struct):
+class Descriptor(msgspec.Struct):
+    """A reference to a blob of an OCI layout."""
+
     digest: str
 
 
-class _Index(msgspec.Struct):
-    manifests: tuple[_Descriptor]
+class Index(msgspec.Struct):
+    """The `index.json` of an OCI layout with one image."""
+
+    manifests: tuple[Descriptor]
 
 
 def pull(
@@ -132,7 +136,7 @@ def _final_error(reference: str, error: TemporaryError, *, tries: int) -> VmErro
 def _export(layout: Path, target: Path) -> str | None:
     """Links the image into `target` and returns its digest, or deletes a corrupt cached blob."""
     blobs = layout / "blobs" / "sha256"
-    (entry,) = msgspec.json.decode((layout / "index.json").read_bytes(), type=_Index).manifests
+    (entry,) = msgspec.json.decode((layout / "index.json").read_bytes(), type=Index).manifests
     manifest = blobs / entry.digest.removeprefix("sha256:")
     names = set(_DIGEST.findall(manifest.read_text(errors="replace")))
     used = [blobs / name for name in names if (blobs / name).exists()]

@@ -24,7 +24,7 @@ from maxwell.runtimes.vm.images.staging import (
 )
 from maxwell.runtimes.vm.images.tools import install_hint, require_x86_64
 from maxwell.runtimes.vm.monitors.qemu import EMULATED_CPU
-from maxwell.runtimes.vm.spec import AGENT_PATH, Backend, Machine, is_static_program
+from maxwell.runtimes.vm.spec import AGENT_PATH, Backend, is_static_program
 from maxwell.util.measurement_cache import load_measurement, store_measurement
 
 if TYPE_CHECKING:
@@ -255,17 +255,7 @@ def _probe(backend: Backend, progress: Progress | None) -> str:
     from maxwell.runtimes.vm.monitors.factory import create_monitor
     from maxwell.runtimes.vm.timeout import ActiveTimeout
 
-    boot = boot_files(progress)
-    machine = Machine(
-        backend=backend,
-        kernel=str(boot.kernel),
-        initramfs=str(boot.initramfs),
-        boot_digest=boot.digest,
-        root=str(boot.initramfs),  # Any file serves as the unused disk.
-        image_digest="",
-        memory_mib=256,
-        vcpus=1,
-    )
+    machine = boot_files(progress).machine(backend, memory_mib=256)
     sandbox = checked_bubblewrap()
     timeout_s = BOOT_TIMEOUT_S if backend.is_emulated else PROBE_TIMEOUT_S
     with translate_os_errors("test KVM"), staging_directory() as snapshot:
