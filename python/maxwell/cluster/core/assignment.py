@@ -3,6 +3,9 @@
 A job is placed by the power of two choices: the local node or a random peer. Always choosing the
 best node would overload it, because all nodes see the same stale metrics. Local placement needs no
 messages, so while a local core is free, a job moves only for notably cheaper energy.
+
+A job's `home` is the node of its paying account. To run anywhere else, it needs credits that were
+reserved there: a claim moves one of `row.grants` to `row.lives`, the attempts that are yet unpaid.
 """
 
 from __future__ import annotations
@@ -69,17 +72,14 @@ class JobAssignment:
         self.assigned: Final[dict[str, int]] = {}
 
     def pick_node(self, row: JobRow) -> str:
-        """Returns the best eligible node for a job, or an empty string if there is none.
-
-        Assumes that funds for running the job on another node are already reserved.
-        """
-        return self.choose_node(replace(row, schema=required_schema(row), grants=("any",)))
+        """Returns the best node for a job once it is funded, or an empty string."""
+        return self.choose_node(as_funded(replace(row, schema=required_schema(row))))
 
     def first_node(self, row: JobRow) -> str:
         """Returns the node for a new job, or an empty string to leave it waiting."""
         if row.gpus:
             return ""  # It must not overtake the jobs in `GpuQueue`.
-        row = replace(row, schema=required_schema(row), grants=("any",))
+        row = as_funded(replace(row, schema=required_schema(row)))
         if not self.is_queued(row):
             target = self.choose_node(row)
             return "" if target == self._name and not self.can_claim(row) else target
@@ -105,7 +105,8 @@ class JobAssignment:
             return False
         if row.schema > self._members.ring.schema:
             return False  # A node that cannot read the row would discard its message.
-        return not row.gpus and (bool(row.batch) or not row.fence)
+        was_claimed_before = row.fence > 0
+        return not row.gpus and (bool(row.batch) or not was_claimed_before)
 
     def can_claim(self, row: JobRow) -> bool:
         """Returns whether this node may run a job, and has room for it now."""
@@ -178,7 +179,7 @@ class JobAssignment:
         local = self._members.nodes.get(self._name)
         if local is None or not is_cut_off(row, local, nodes):
             return ""
-        row = replace(row, grants=("any",), refused=(self._name,))
+        row = as_funded(replace(row, refused=(self._name,)))
         found = [node for node in nodes if reaches(node, endpoint) and self.is_eligible(row, node)]
         return choose_node(found, self.assigned, self._rng, self._name, row.cores)
 
@@ -212,7 +213,7 @@ class JobAssignment:
         drawback = self._drawback(row, node)
         if not any(drawback):
             return True
-        row = replace(row, grants=("any",))  # A waiting job is about to get a reservation.
+        row = as_funded(row)
         return not any(
             self._drawback(row, other) < drawback and self._is_capable(row, other)
             for other in self._members.nodes.values()
@@ -277,6 +278,11 @@ class JobAssignment:
         return self._cache.write(reserved)
 
 
+def as_funded(row: JobRow) -> JobRow:
+    """Returns a copy for choosing a node, as if its credits there were already reserved."""
+    return replace(row, grants=("any",))
+
+
 def _is_tied(row: JobRow) -> bool:
     """Returns whether a VM starts where its checkpoint or its submitted directory is."""
     is_first_start = row.vm is not None and row.vm.is_implicit and not row.fence
@@ -295,7 +301,6 @@ def choose_node(
     Args:
         nodes: the eligible nodes.
         assigned: the number of jobs assigned to each node since its last heartbeat.
-        rng: the random generator for sampling nodes.
         local_node: the node making the decision.
         cores: the number of cores that the job requires; 0 for all.
     """

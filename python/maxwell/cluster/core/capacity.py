@@ -137,10 +137,11 @@ class Capacity:
         load, attempts = self._loads.get(name), self._cache.attempts
         used_bytes = load.memory_bytes if load else 0
         if (row := self._active_row(name)) is None:
+            # It has exited, or is no cluster job. The latter takes one core while it is awake.
             cores = int(load is not None and not (load.is_idle or name in attempts))
             return _Use(cores, cores, used_bytes)
         cores = row.cores or self.cores
-        if load is None or load.pid != attempts[name].pid:
+        if load is None or load.pid != attempts[name].pid:  # It has not been measured yet.
             return _Use(cores, cores, used_bytes, row.memory_bytes)
         promised_bytes = max(0, row.memory_bytes - used_bytes)
         return _Use(0 if load.is_idle else cores, cores, used_bytes, promised_bytes)

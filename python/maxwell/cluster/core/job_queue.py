@@ -83,7 +83,10 @@ class JobQueue:
         return POLL_MS * (3 if any(row and row.is_paced for row in rows) else 1)
 
     def take(self, message: Enqueue, deliveries: int, now_ms: int) -> list[Action] | None:
-        """Handles a message whose row has just been read. Returns None to leave it to a peer."""
+        """Handles a message whose row has just been read.
+
+        Returns None to leave it to a peer. A list of actions, even an empty one, consumes it.
+        """
         name, assignment = message.name, self._assignment
         if self.pull_mode(now_ms) is None:
             return None
@@ -143,18 +146,18 @@ class JobQueue:
             return
         # Without a reservation, only the home node can run a job.
         target = members.nodes.get(row.node or ("" if row.grants else row.home))
-        is_open = target is not None and assignment.is_eligible(row, target)
-        if is_open and target is not None and target.name == members.name:
+        may_run_on_target = target is not None and assignment.is_eligible(row, target)
+        if may_run_on_target and target is not None and target.name == members.name:
             if assignment.can_claim(row):
                 actions.append(assignment.claim(row))
                 return
             if self._has_memory(row) and self._capacity.pacing.has_room(row):
                 self.held.add(row.name)
         if row.home not in members.ring.homes:
-            return
+            return  # Only the job's coordinator withdraws offers and publishes messages.
         seen = self._cache.seen[row.name]
         assignment.queued.setdefault(row.name, now_ms)
-        if is_offered and not (is_open and now_ms - seen.at_ms < HOLD_MS):
+        if is_offered and not (may_run_on_target and now_ms - seen.at_ms < HOLD_MS):
             actions.append(assignment.offer(row))
         elif row.grants and not is_offered:
             last = self._published.get(row.name)

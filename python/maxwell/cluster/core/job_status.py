@@ -1,4 +1,9 @@
-"""Derives a job's status from the cluster store when no node can report it."""
+"""Derives a job's status from the cluster store when no node can report it.
+
+For a job that carries a directory, `row.sent` and `row.folder` are the digests of the submitted and
+the latest archive, so they differ if it has results. `row.folder_at` is the path to which those go
+on `row.directory_node`, and is cleared once they have arrived.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,9 @@
 The writer of a row sends it to the nodes that it involves. Such a notification can be lost, so each
 node also rereads its unsettled rows, less often the longer they stay unchanged. Safety depends on
 neither: a node that acts on an outdated row fails its compare-and-set.
+
+A row is settled once its job has ended, is paid for and has delivered its results. It then stays
+only with its `home`, which is the paying node, or with the node that stands in for that one.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ FINISHED_JOBS_MIN: Final = 50
 FINISHED_JOBS_TOTAL: Final = 10_000
 """Each node retains its share of this many finished jobs, within the two bounds above."""
 TAKEOVER_MS: Final = 120_000
+"""The time for a peer to take over a removed node's batches, which still need their rows."""
 FINISHED_MS_MIN: Final = 10_000
 """A finished job's row is retained at least this long, so that waiting clients see it."""
 

@@ -1,10 +1,17 @@
 """Runs the jobs that this node has claimed, and applies their restart policies.
 
+A job's row has two counters. `fence` numbers the job's attempts, so that a replaced one cannot
+report. `epoch` is that of the node's lease at the claim, and a node gets a new one whenever it
+rejoins the cluster. `row.lives` lists the unpaid attempts on other nodes than the paying one.
+
 The engine's events change only a job's `LocalAttempt`. `OwnedJobs.reconcile` then compares that
-with the job's row, and takes one step:
+with the job's row, and takes the first step that applies:
 
 | The attempt is | The step | The row's next phase |
 |---|---|---|
+| missing, but a predecessor may have started it | Treat it as lost. | |
+| claimed in an earlier epoch | Claim it again, since no peer has taken it over. | |
+| killed before its start | End the job. | `ended` |
 | missing | Start it. | |
 | `starting` | Wait for the engine. | |
 | `running` | Publish that. Stop it if the job is killed or must move. | `running` |
@@ -22,6 +29,7 @@ from msgspec.structs import replace
 
 from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.actions import Abandon, Action, Amendment, Renew, Start, Stop
+from maxwell.cluster.core.assignment import as_funded
 from maxwell.cluster.core.attempts import LocalAttempt
 from maxwell.cluster.core.exit_facts import job_facts
 from maxwell.cluster.core.job_status import (
@@ -120,8 +128,6 @@ class OwnedJobs:
         """Records that a job's process on this node has exited.
 
         Args:
-            name: the job name.
-            fence: the attempt's fencing token.
             exit_record: the exit record, as JSON.
             exited: how it ended.
             is_final: whether this node has killed the job for good.
@@ -150,9 +156,8 @@ class OwnedJobs:
         node = self._members.nodes.get(target)
         if node is not None and not self._assignment.has_gpus(row, node):
             # The thermal controller chooses by spare power alone.
-            funded = replace(row, grants=("any",))  # It gets a reservation before it moves.
             target = attempt.target or self._assignment.choose_node(
-                funded, exclude=self._members.name
+                as_funded(row), exclude=self._members.name
             )
         if row.vm is None:
             attempt.target, attempt.is_evacuating = target, self._leases.is_overheated
@@ -188,7 +193,6 @@ class OwnedJobs:
         if attempt is None and self._is_inherited(row):
             self._give_up_inherited(row, actions)
         elif row.epoch != self._leases.epoch:
-            # Reclaim a job from an earlier epoch that no peer has taken over.
             actions.append(self._cache.write(replace(row, epoch=self._leases.epoch)))
         elif row.kill_reason is not None and not has_started:
             actions.append(self._cache.write(killed_row(row)))
@@ -220,20 +224,22 @@ class OwnedJobs:
             self._cache.set_attempt(name, None)
 
     def _is_inherited(self, row: JobRow) -> bool:
-        """Returns whether an earlier node of this name may have started the current attempt.
+        """Returns whether a predecessor may have started the current attempt.
 
-        The engine knows nothing of that start, and so would repeat it.
+        That is a node that had this name before a reboot, or with another state directory. The
+        engine knows nothing of that start, and so would repeat it.
         """
-        earlier = self._leases.rival
-        if earlier is None or row.epoch > earlier.epoch:
+        predecessor = self._leases.rival  # Its last heartbeat.
+        if predecessor is None or row.epoch > predecessor.epoch:
             return False
-        has_other_state_directory = earlier.id != self._leases.metrics.id
-        return has_other_state_directory or (row.state == "reserved" and earlier.state != "left")
+        has_other_state_directory = predecessor.id != self._leases.metrics.id
+        has_crashed = predecessor.state != "left"
+        return has_other_state_directory or (row.state == "reserved" and has_crashed)
 
     def _give_up_inherited(self, row: JobRow, actions: list[Action]) -> None:
         """Treats the attempt as lost, so that the job's restart policy applies."""
         self.adopt(row.name, row.id, row.fence)
-        if row.folder:
+        if row.folder:  # It may have left a working directory, which must be set aside first.
             actions.append(Abandon(row))
         else:
             self.on_exited(row.name, row.fence, "", NODE_LOST)
@@ -284,7 +290,10 @@ class OwnedJobs:
         actions.append(self._assignment.offer(row))
 
     def _reconcile_ended(self, row: JobRow, attempt: LocalAttempt, actions: list[Action]) -> None:
-        """Hands a suspended VM over, and applies the restart policy to any other exit."""
+        """Hands a suspended VM over, and applies the restart policy to any other exit.
+
+        A task that left no result ends with any work that was saved while its judge ran.
+        """
         row = _with_pid(row if attempt.results is None else attempt.results(row), attempt)
         attempt.is_final |= row.kill_reason is not None
         may_continue = not (attempt.is_final or attempt.exited.limit_reached)

@@ -1,4 +1,8 @@
-"""HTTP handlers that extend the single-node API to all jobs in the cluster."""
+"""HTTP handlers that extend the single-node API to all jobs in the cluster.
+
+`ClusterHandlers` finds the node for an operator's request, and `LocalHandlers` answers it there. A
+cluster job has a row in the store. A *pinned* process has none, because it stays on its node.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Handles submissions of cluster jobs and of processes pinned to this node."""
+"""Handles submissions of cluster jobs and of processes pinned to this node.
+
+A *portable* submission needs nothing that only this node has, and gets a row in the cluster store.
+For a portable batch, the engine keeps that row as the template of its jobs. Any other submission is
+*pinned*: it runs here, and the cluster only reserves its name.
+"""
 
 from __future__ import annotations
 

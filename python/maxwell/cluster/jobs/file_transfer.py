@@ -1,4 +1,8 @@
-"""Transfers job files between nodes by SHA-256, and retains them while jobs need them."""
+"""Transfers job files between nodes by SHA-256, and retains them while jobs need them.
+
+They are its uploads, and the archives of its directory: `row.sent` as submitted, and `row.folder`
+with its latest results. A pinned file does not expire. A batch makes its rows from a template.
+"""
 
 from __future__ import annotations
 

@@ -6,7 +6,8 @@ the actual cost exactly once when the attempt ends. Model calls use none of the 
 energy, so the account pays for each of them directly; see `call_reports`.
 
 The credits that are set aside for one attempt are a share; see `node.services.reservations`. Rows
-and messages have the IDs of shares in fields that are named `grant` or `grants`.
+and messages have the IDs of shares in fields that are named `grant` or `grants`. `row.lives` lists
+the unpaid attempts, each numbered by its `fence`. One that has `used` holds an undelivered bill.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""Takes a job's results from the node that ran it to the directory that it was submitted from."""
+"""Takes a job's results from the node that ran it to the directory that it was submitted from.
+
+`save` runs on the job's node, and puts the digest of an archive in `row.folder`. That equals
+`row.sent` if nothing has changed. `run` writes the archive to `row.folder_at` on
+`row.directory_node`, and then clears that path. A *kept* result also stays on two nodes for later
+downloads; see `kept_results`.
+"""
 
 from __future__ import annotations
 

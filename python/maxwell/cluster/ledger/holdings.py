@@ -1,4 +1,9 @@
-"""Keeps the ledgers in this node's engine and their replicas in step. Calls must not overlap."""
+"""Keeps the ledgers in this node's engine and their replicas in step. Calls must not overlap.
+
+Each node is the *home* of one ledger, which it calls `OWN`. While it is away, a peer adopts that.
+A replica's `Head` in NATS names the holder. Copies are compared by `lineage` (a random ID), then by
+`term` (which counts claims), then by `sequence` (which counts exports from the engine).
+"""
 
 from __future__ import annotations
 
@@ -99,7 +104,7 @@ class Holdings:
         bases = head.bases | {head.term: head.version} if head.is_home else head.bases
         rows = await self.store.read(key, head.version)
         ours = self.held.get(home, Holding())
-        base: Rows | None = None
+        base: Rows | None = None  # The version from which a three-way merge starts, if any.
         if not ours.is_restored:
             if ours.lineage != head.lineage:
                 base = {}

@@ -95,13 +95,12 @@ class LedgerReplicator:
 
     @property
     def _is_enabled(self) -> bool:
-        reconciler = self._reconciler
-        return any(holding.term for holding in self._holdings.held.values()) or (
-            reconciler.has_lease(self._now_ms())
-        )
+        was_replicated = any(holding.term for holding in self._holdings.held.values())
+        return was_replicated or self._reconciler.has_lease(self._now_ms())
 
     @property
     def _is_verified(self) -> bool:
+        """Whether every ledger in the engine was compared with its replica under this lease."""
         holdings = self._holdings
         return (
             holdings.heads.keys() == holdings.held.keys()

@@ -1,4 +1,9 @@
-"""Decides which ledgers this node should hold."""
+"""Decides which ledgers this node should hold.
+
+Each node is the *home* of one ledger, which it calls `OWN`. `Holdings.held` has the ledgers in the
+engine, and `Holdings.heads` those that it has verified against NATS. A `Head` names the current
+holder of a ledger's replica, and `is_home` unless a peer has adopted it.
+"""
 
 from __future__ import annotations
 
