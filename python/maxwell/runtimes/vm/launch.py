@@ -1,4 +1,9 @@
-"""Prepares a VM for a command, and builds the input of its runner."""
+"""Prepares a VM for a command, and builds the input of its runner.
+
+The runner is the host's process for the command, and starts the monitor (QEMU or Firecracker) from
+a template, which is the snapshot of a booted machine. Shares are the host directories that are
+copied in. A job with `spec.sandbox`, which an E2B client has created, has none.
+"""
 
 from __future__ import annotations
 

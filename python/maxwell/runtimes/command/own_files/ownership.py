@@ -1,4 +1,8 @@
-"""Divides the files of a project between a job's command and its judge."""
+"""Divides the files of a project between a job's command and its judge.
+
+A file is the command's code, the judge's code or data, or *work*: what the job writes for its judge
+to read. Nothing is run to find that out, so the rules go by the paths that the two programs spell.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Enforces the limits on a guest's change sets and passes each change to its share."""
+"""Enforces the limits on a guest's change sets and passes each change to its share.
+
+A share is a host directory of which the guest has a copy. A change set lists the files to come
+(`PENDING`, then `LISTED`), sends the changes to each `SHARE`, and takes full effect at its `END`.
+"""
 
 from __future__ import annotations
 

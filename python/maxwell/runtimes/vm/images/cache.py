@@ -64,10 +64,12 @@ class Survey:
         used_s = {image.digest: cache_mark(image.path).stat().st_mtime for image in cached}
         self._in_use = {x.digest for x in images if _is_in_use(x, used_s.get(x.digest, 0))}
         kept = self._with_bases(x.digest for x in images if not x.is_cached)
+        # A suspended VM pins its image, and a stalled one is held by a client that awaits a build.
         pinned = {x.digest for x in cached if pinned_checkpoints(x.path)}
         stalled = {x.digest for x in cached if is_claimed(x.path, "stalled")}
         self._building = self._with_bases(x.digest for x in cached if is_claimed(x.path, "build"))
         self._staying = kept | self._with_bases((pinned - self._in_use) | stalled)
+        """The images that waiting will not make evictable."""
         fixed = self._staying | self._with_bases(self._in_use)
 
         for image in cached:

@@ -1,4 +1,8 @@
-"""Serves a task's imports from the shared libraries, and reports those that are missing."""
+"""Serves a task's imports from the shared libraries, and reports those that are missing.
+
+The task runs a missing import itself. The shared process then repeats it for later tasks, unless it
+may depend on a *patch*: an attribute of a library that this task had changed.
+"""
 
 from __future__ import annotations
 

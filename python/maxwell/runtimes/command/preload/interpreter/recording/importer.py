@@ -7,6 +7,9 @@
 2. It runs the import. A watcher or a hook may refuse it at any point, which does not return.
 3. It collects the new modules, the events and the earlier imports that they need into a
    `SharedImport`, from which a fork reveals them to its task.
+
+A *patch* is an attribute of a library that the task had changed before its import, such as
+`time.sleep`. The shared process lacks it, so an import that may use it is refused.
 """
 
 from __future__ import annotations
@@ -56,6 +59,8 @@ class Importer:
         """The attribute that each new submodule has replaced in its package."""
         self._searched: set[str] = set()
         """The top-level names that were looked up on the path."""
+        self._is_by_library = recording.request.is_lazy
+        """Whether a library began the import while in use, instead of the task's own code."""
         self._patches: dict[str, list[str]] = {}
         """The attributes that the task had changed before its import, by package."""
         for patch in recording.request.patches:
@@ -65,7 +70,7 @@ class Importer:
         """Returns the result, unless the recording gives up."""
         recording = self._recording
         # A module with `__getattr__` may import on demand, and cache the result in an attribute.
-        lazy_modules = {
+        attributes_before = {
             name: set(attributes_of(module))
             for name, module in sys.modules.items()
             if "__getattr__" in attributes_of(module)
@@ -83,21 +88,19 @@ class Importer:
             self._import()
             warm_up(recording.older_modules)
             process.wait_for_threads()
-        return self._collect(lazy_modules)
+        return self._collect(attributes_before)
 
     def _import(self) -> None:
         """Runs the import statement, unless the task's patches may have changed its outcome."""
         request = self._recording.request
-        if (
-            IMPORT_HOOKS in request.patches
-            and self._recording.package not in sys.stdlib_module_names
-        ):
+        is_standard = self._recording.package in sys.stdlib_module_names
+        if IMPORT_HOOKS in request.patches and not is_standard:
             self._recording.refuse("would miss the task's import hook")
         own_patches = self._patches.get(package_of(request.name))
-        if own_patches and not request.is_lazy:
+        if own_patches and not self._is_by_library:
             self._recording.refuse(f"may use {own_patches[0]}, which the task changes")
         statement = compile("__import__(name)", IMPORTER_FILE, "exec")
-        importer = "library" if request.is_lazy else "__main__"  # It decides which warnings show.
+        importer = "library" if self._is_by_library else "__main__"  # It selects the warnings.
         try:
             exec(statement, {"__name__": importer, "name": request.name})  # noqa: S102
         except BaseException as error:
@@ -141,7 +144,11 @@ class Importer:
             function()
 
     def _after_module(self, name: str) -> None:
-        """Checks a module that has been loaded, and records its repair if a fork needs one."""
+        """Checks a module that has been loaded.
+
+        A few keep state that each task needs afresh, such as a random seed. `REPAIRS` has the
+        functions that renew it, which are tried here and then recorded for each fork.
+        """
         module = sys.modules[name]
         if is_users(attributes_of(module).get("__spec__")):
             self._recording.refuse("runs code that is not an installed library")
@@ -205,17 +212,18 @@ class Importer:
     def _may_use(self, module: CodeType, patch: str) -> bool:
         """Returns whether a module's code names a patched attribute.
 
-        Its functions count too, if the patch may be meant for its import.
+        A task may patch a library to change its own next import, which can call any function of
+        the module. For an import that a library began, only the top-level code counts.
         """
         name = patch.rpartition(".")[2]
         if patch in _STREAMS:  # The standard library's top level names them only to run as scripts.
             return (
                 name in module.co_names and self._recording.package not in sys.stdlib_module_names
             )
-        return name in _names_in(module, is_nested=not self._recording.request.is_lazy)
+        return name in _names_in(module, is_nested=not self._is_by_library)
 
-    def _collect(self, lazy_modules: dict[str, set[str]]) -> SharedImport:
-        """Builds the result. `lazy_modules` has those modules' attributes before the import."""
+    def _collect(self, attributes_before: dict[str, set[str]]) -> SharedImport:
+        """Builds the result. `attributes_before` covers the older modules with `__getattr__`."""
         older = self._recording.older_modules
         result = SharedImport(package_of(self._recording.request.name))
         # The names are copied so that they are adjacent too; see `_adjacent_module`.
@@ -224,14 +232,15 @@ class Importer:
         }
         result.events = self._recording.events
         result.searched = frozenset(self._searched)
-        # An older module that has gained a reference to a new one needs a binding.
+        # An older module may have gained an attribute that leads to a new one. A `Binding` removes
+        # that attribute while the new modules are hidden, and sets it when they are revealed.
         for name, module in result.modules.items():
             parent, _, child = name.rpartition(".")
             self._used_modules.add(parent)
             if parent in older and attributes_of(sys.modules.get(parent)).get(child) is module:
                 replaced = self._replaced.get(name, ())
                 result.bindings.append(Binding(parent, child, module, replaced))
-        for name, former in lazy_modules.items():
+        for name, former in attributes_before.items():
             attributes = attributes_of(sys.modules.get(name))
             for key in attributes.keys() - former:
                 if getattr(attributes[key], "__module__", None) in result.modules:

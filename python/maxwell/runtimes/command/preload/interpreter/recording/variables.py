@@ -41,6 +41,7 @@ class VariableWatcher:
         self._recording = recording
         self._set_by_task = set(recording.request.variables_before) - _SET_BY_IMPORTS
         self._unknown = {*recording.settings.withheld, *self._set_by_task}
+        """The variables whose values only a task has. They are listed with empty placeholders."""
         self._reads: dict[str, Reads] = {}
         """By package, the reads since the last change."""
         self._names_read: set[str] = set()
