@@ -64,7 +64,7 @@ def run(seconds: int) -> tuple[float, int]:
     node = HeatNode(own, keys, random.Random(1), zone=0, boot=1, near=near, nodes=NODES)
     seal = PacketCipher(KEY, own.node, 1)
     for number in range(6):
-        node.add(0, Hosted(number + 1, 25.0, 1.0, 0))
+        node.host.add(0, Hosted(number + 1, 25.0, 1.0, 0))
     timers = list(node.start(0).timers)
     node.out.clear()
     spent = 0

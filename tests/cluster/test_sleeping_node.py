@@ -61,4 +61,4 @@ def test_gpu_power_does_not_count_as_cpu_heat() -> None:
     )
     migration._controller, migration._power_mw = controller, 7_000
     migration._update_controller({"job": 305_000})
-    assert controller.core.load_w() * UNIT_MW == 5_000
+    assert controller.core.host.load_w() * UNIT_MW == 5_000

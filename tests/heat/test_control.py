@@ -247,7 +247,7 @@ def test_freeze_rate_increases_near_trip() -> None:
 def test_overheating_node_freezes_processes_and_suspends() -> None:
     node = stand_in_node(1, seeds=(2, 3))
     for number in range(4):
-        node.add(0, Hosted(number + 1, 40.0, 1.0, -60_000))
+        node.host.add(0, Hosted(number + 1, 40.0, 1.0, -60_000))
     node.start(0)
     node.out.clear()
     t_c = 70.0
@@ -261,18 +261,18 @@ def test_overheating_node_freezes_processes_and_suspends() -> None:
     assert kinds.count("Freeze") == 4
     assert kinds[-1] == "Suspend"
     assert node.machine.state == State.ASLEEP
-    assert node.posted_ln_price(60_000) == inf
+    assert node.host.posted_ln_price(60_000) == inf
 
 
 def test_derated_feed_drains_only_excess_load() -> None:
     node = stand_in_node(1)
     for number in range(6):
-        node.add(0, Hosted(number + 1, 30.0, 1.0 + number, -60_000))
+        node.host.add(0, Hosted(number + 1, 30.0, 1.0 + number, -60_000))
     node.on_reading(0, reading(60.0))
     node.set_feed_limit(500, 100.0 + 120.0)
     assert node.machine.state == State.DRAINING
-    assert node.cap_w() == 120.0
-    wanted = node.figures(500)["wanted_w"]
+    assert node.host.cap_w() == 120.0
+    wanted = node.host.figures(500)["wanted_w"]
     assert wanted == 60.0
 
 

@@ -21,7 +21,7 @@ NOW = 10_000
 
 def node() -> HeatNode:
     n = stand_in_node(1, seeds=(2,))
-    n.add(0, Hosted(5, 30.0, 1.0, -60_000))
+    n.host.add(0, Hosted(5, 30.0, 1.0, -60_000))
     n.on_reading(0, reading(60.0))
     n.on_reading(500, reading(60.0))
     return n

@@ -18,16 +18,16 @@ class Peer:
         self.ended: list[bool] = []
 
     def take(self, sender: int, deal: ReservationMessage) -> bool:
-        if not self.node.arrive(sender, deal.deal, deal.watts):
+        if not self.node.host.arrive(sender, deal.deal, deal.watts):
             return False
         self.taken.append(deal.process)
-        self.node.add(0, Hosted(deal.process, deal.watts, 1.0, 0))
+        self.node.host.add(0, Hosted(deal.process, deal.watts, 1.0, 0))
         return True
 
     def done(self, move: Move, taken: bool) -> None:
         self.ended.append(taken)
         if taken:
-            self.node.remove(move.process)
+            self.node.host.remove(move.process)
 
     def send(self, other: Peer) -> None:
         packets = list(self.node.out.packets)
@@ -47,7 +47,7 @@ def reserved_move(target: Peer, source: Peer) -> Move:
 
 def test_returning_process_is_accepted_again() -> None:
     a, b = Peer(1), Peer(2)
-    a.node.add(0, Hosted(5, 30.0, 1.0, 0))
+    a.node.host.add(0, Hosted(5, 30.0, 1.0, 0))
     for source, target in ((a, b), (b, a), (a, b)):
         source.handovers.start(reserved_move(target, source))
         source.send(target)
@@ -59,7 +59,7 @@ def test_returning_process_is_accepted_again() -> None:
 
 def test_retries_are_idempotent_and_time_out() -> None:
     a, b = Peer(1), Peer(2)
-    a.node.add(0, Hosted(5, 30.0, 1.0, 0))
+    a.node.host.add(0, Hosted(5, 30.0, 1.0, 0))
     a.handovers.start(reserved_move(b, a))
     a.send(b)
     b.node.out.clear()  # Drop the response.
@@ -68,7 +68,7 @@ def test_retries_are_idempotent_and_time_out() -> None:
     a.send(b)
     b.send(a)
     assert (a.ended, b.taken) == ([True], [5])
-    a.node.add(0, Hosted(5, 30.0, 1.0, 0))
+    a.node.host.add(0, Hosted(5, 30.0, 1.0, 0))
     a.handovers.start(reserved_move(b, a))
     for _ in range(RETRIES_MAX + 1):
         a.handovers.retry()

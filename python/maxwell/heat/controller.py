@@ -24,7 +24,7 @@ from maxwell.heat.counters import HeatCounters
 from maxwell.heat.events import Outputs, Packet, Reading, Timer, TimerKind
 from maxwell.heat.gossip import GossipView
 from maxwell.heat.gossip_entry import LN_PRICE_CLOSED
-from maxwell.heat.membership import Membership, Swim
+from maxwell.heat.membership import Swim
 from maxwell.heat.overheat_alerts import DistressGossip
 from maxwell.heat.peer_quarantine import Quarantine
 from maxwell.heat.settings import HEAT_PERIOD_MS, HeatSettings
@@ -45,7 +45,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from random import Random
 
-    from maxwell.heat.events import Hosted
     from maxwell.heat.signing import Signer, Verifier
 
 HEAT: Final = int(Kind.HEAT)
@@ -74,7 +73,11 @@ class HeatNode:
         near: up to 16 thermal neighbours, nearest first.
         seeds: nodes to contact before any peers are known.
         nodes: cluster size, used for retransmission counts.
-        membership: the failure detector; defaults to SWIM.
+
+    Attributes:
+        host: the node's own processes, power, temperature and price, which callers use directly.
+        plane: the latest thermal reports of some peers.
+        rumours: the alerts about overheating nodes and zones that it relays.
     """
 
     def __init__(
@@ -89,7 +92,6 @@ class HeatNode:
         seeds: tuple[int, ...] = (),
         nodes: int = 1,
         settings: HeatSettings | None = None,
-        membership: Membership | None = None,
     ) -> None:
         self.settings = settings = settings or HeatSettings()
         self.node = node = signer.node
@@ -105,7 +107,7 @@ class HeatNode:
 
         self.plane = view = GossipView(node, zone, near, verifier, rng, counters)
         self.quarantine = quarantine = Quarantine()
-        self.membership: Membership = membership or Swim(node, rng)
+        self.membership = Swim(node, rng)
         interval_ms = int(settings.distress_interval_s * 1_000)
         self.rumours = DistressGossip(node, verifier, rng, counters, interval_ms=interval_ms)
         self.rumours.nodes = nodes
@@ -115,7 +117,7 @@ class HeatNode:
         self.host = host = parts.host(settings, counters, node, zone, nodes)
         self._audit = parts.audit(outbox, view, quarantine, counters, rng)
         self.gossip = parts.gossip(host, outbox, view, quarantine, self.membership, rng, seeds)
-        self._alerts = alerts = parts.alerts(host, outbox, view, self.gossip, self.rumours)
+        self.alerts = alerts = parts.alerts(host, outbox, view, self.gossip, self.rumours)
         self._offers = parts.offers(host, outbox, alerts, quarantine, counters, rng)
         self._targets = targets = parts.targets(host, view, alerts, quarantine, rng)
         self._migration = migration = Migration(host, outbox, targets, counters, rng)
@@ -178,7 +180,7 @@ class HeatNode:
                 self._audit.check_outlets(now_ms, self.outlets)
             self._audit.spread()
         elif kind == TimerKind.DISTRESS:
-            self._alerts.on_timer(now_ms)
+            self.alerts.on_timer(now_ms)
         elif kind == TimerKind.MEMBERSHIP:
             self.gossip.tick_membership(now_ms)
         elif kind == TimerKind.DECIDE:
@@ -208,7 +210,7 @@ class HeatNode:
                     self.on_unknown(sender, plane.unknown)
                 plane.unknown.clear()
         elif kind == Kind.DISTRESS:
-            self._alerts.receive(now_ms, data, header.entries, self._offers.consider)
+            self.alerts.receive(now_ms, data, header.entries, self._offers.consider)
         elif Kind.PING <= kind <= Kind.ACK:
             if not self.gossip.on_probe(now_ms, kind, sender, data):
                 counters.malformed += 1
@@ -256,7 +258,7 @@ class HeatNode:
             self.counters.forged += 1
         return False
 
-    # Packets and peers.
+    # Packets.
 
     def packet(self, kind: Kind, payload: bytes, count: int, *, flags: int = 0) -> bytes:
         """Prepends this node's packet header to a payload."""
@@ -267,99 +269,23 @@ class HeatNode:
         assert kind in SIGNED_KINDS, "packet kind is not in SIGNED_KINDS"
         self._outbox.send(to, kind, payload)
 
-    def add_seeds(self, nodes: list[int]) -> None:
-        """Adds bootstrap nodes to contact when few peers are known, keeping the latest sixteen."""
-        self.gossip.add_seeds(nodes)
-
-    def raise_alarm(self, now_ms: int) -> None:
-        """Broadcasts to the cluster that this node's zone is failing."""
-        self._alerts.raise_alarm(now_ms)
-
-    def zone_alarmed(self, now_ms: int) -> bool:
-        """Returns whether an alarm is active for this node's zone."""
-        return self._alerts.zone_alarmed(now_ms)
-
-    # Processes and power.
-
-    def add(self, now_ms: int, process: Hosted) -> None:
-        """Registers a process that started on this node."""
-        self.host.add(now_ms, process)
-
-    def remove(self, process: int) -> None:
-        """Removes a process that exited or migrated away."""
-        self.host.remove(process)
-
-    def bounced(self, now_ms: int, process: int) -> None:
-        """Records a failed migration. The process stays frozen until it is placed again."""
-        self.host.bounced(now_ms, process)
-
-    def stay(self, now_ms: int, process: int) -> None:
-        """Cancels a migration that never started, leaving the process as it was."""
-        self.host.stay(now_ms, process)
-
-    def arrive(self, source: int, deal: int, watts: float) -> bool:
-        """Admits a migrating process if its reservation is valid; returns whether it did."""
-        return self.host.arrive(source, deal, watts)
-
-    def delivered(self, now_ms: int, process: int, ratio: float) -> None:
-        """Records the fraction of paid-for work that a process received on this node."""
-        self.host.delivered(now_ms, process, ratio)
-
-    def load_w(self) -> float:
-        """Returns the unthrottled power of the running processes."""
-        return self.host.load_w()
-
-    def cap_w(self) -> float:
-        """Returns the dynamic power cap: the lower of the thermal and power feed limits."""
-        return self.host.cap_w()
+    # Power and gauges.
 
     def set_feed_limit(self, now_ms: int, limit_w: float) -> None:
         """Limits the node's total power after a change in power feed capacity."""
         self._evacuation.set_feed_limit(now_ms, limit_w)
 
-    # Temperature and price.
-
-    @property
-    def asleep(self) -> bool:
-        """Whether the node has been evacuated and is waiting to cool."""
-        return self.host.asleep
-
-    @property
-    def is_near_trip(self) -> bool:
-        """Whether the node is about to reach its temperature limit."""
-        return self.host.is_near_trip
-
-    def measure(self, now_ms: int, reading: Reading) -> tuple[float, float]:
-        """Updates the thermal estimate, energy price and spare power from a sensor reading."""
-        return self.host.measure(now_ms, reading)
-
-    def own_heat(self) -> float:
-        """Returns the normalised temperature predicted 20 seconds ahead, which sets the price."""
-        return self.host.own_heat()
-
-    def reference_heat(self, h: float) -> float:
-        """Returns the reference against which the normalised temperature `h` is priced."""
-        return self.host.reference_heat(h)
-
-    def posted_ln_price(self, now_ms: int) -> float:
-        """Returns the advertised energy price as ln(price / cost); infinity if refusing work."""
-        return self.host.posted_ln_price(now_ms)
-
-    def figures(self, now_ms: int) -> dict[str, float]:
-        """Returns the metrics to gossip to peers."""
-        return self.host.figures(now_ms)
-
     def gauges(self, now_ms: int) -> Mapping[str, float]:
         """Returns the gauges shown by `maxwell heat` and exported to Prometheus."""
-        price = self.posted_ln_price(now_ms)
+        price = self.host.posted_ln_price(now_ms)
         return {
             "temperature_celsius": self.estimate.t_c,
             "predicted_celsius": self.estimate.t_hat_c,
             "inlet_celsius": self.estimate.inlet_c,
             "power_watts": self.estimate.power_w,
             "headroom_watts": self.host.headroom_w,
-            "load_watts": self.load_w(),
-            "cap_watts": self.cap_w(),
+            "load_watts": self.host.load_w(),
+            "cap_watts": self.host.cap_w(),
             "ln_price": price if isfinite(price) else LN_PRICE_CLOSED / 1_000,
             "view_entries": float(len(self.plane.table)),
             "state": float(self.machine.state),

@@ -133,7 +133,7 @@ class DatagramLink:
         if nodes is None:
             self.node.counters.malformed += 1
             return
-        self.node.add_seeds(nodes)
+        self.node.gossip.add_seeds(nodes)
         address = self.directory.address(sender)
         if wants_reply == 1 and address is not None:
             records = [self._own_record()]

@@ -103,26 +103,6 @@ class GossipView:
         near: up to 16 physically adjacent nodes, whose reports are never evicted for space.
     """
 
-    __slots__ = (
-        "_bans",
-        "_counters",
-        "_deck",
-        "_floor_ms",
-        "_near_set",
-        "_near_turn",
-        "_node",
-        "_oldest_ms",
-        "_rng",
-        "_seen",
-        "_verifier",
-        "_zone",
-        "good",
-        "near",
-        "proofs",
-        "table",
-        "unknown",
-    )
-
     def __init__(
         self,
         node: int,

@@ -166,9 +166,9 @@ class ThermalController:
         is_new = hosted is None or self._incoming.pop(job, None) is not None
         if hosted is None:
             hosted = events.Hosted(job, 0.0, 0.0, self._now_ms)
-            self.core.add(self._now_ms, hosted)
+            self.core.host.add(self._now_ms, hosted)
             # A suspended node no longer evacuates, so new jobs start frozen.
-            hosted.frozen = self.core.asleep
+            hosted.frozen = self.core.host.asleep
         hosted.watts = max(power_mw, UNIT_MW) / UNIT_MW
         hosted.ln_value = max(LN_VALUE_MIN, log(max(value_ppm, 1) / PPM))
         hosted.pinned = pinned
@@ -177,7 +177,7 @@ class ThermalController:
 
     def drop(self, job: int) -> None:
         """Removes a job that exited or migrated away."""
-        self.core.remove(job)
+        self.core.host.remove(job)
         self._outgoing.pop(job, None)
         self._incoming.pop(job, None)
 
@@ -230,10 +230,10 @@ class ThermalController:
             core.estimate.expect_rise(now_ms)
         has_sensor = not self.sensor.is_missing
         if has_sensor:
-            core.guard.step(now_ms, t_c, core.load_w())
+            core.guard.step(now_ms, t_c, core.host.load_w())
         if has_sensor and now_ms >= self._read_ms:
             self._read_ms = now_ms + READING_PERIOD_MS
-            if self._drained and core.load_w() > 0:
+            if self._drained and core.host.load_w() > 0:
                 self._start_drain()
             core.on_reading(now_ms, events.Reading(t_c, power, self._inlet_c, power))
             self._handovers.retry()
@@ -259,10 +259,10 @@ class ThermalController:
         """Cancels timed-out migrations, and freezes outgoing jobs near the temperature limit."""
         for job in [job for job, until in self._outgoing.items() if until <= now_ms]:
             del self._outgoing[job]
-            self.core.stay(now_ms, job)
+            self.core.host.stay(now_ms, job)
         for job in [job for job, until in self._incoming.items() if until <= now_ms]:
             self.drop(job)
-        if self.core.is_near_trip:
+        if self.core.host.is_near_trip:
             # Outgoing jobs run until they leave, which is too late this close to the trip point.
             pending_jobs = {decision.job for decision in self._decisions}
             for hosted in self.core.hosted.values():
@@ -288,7 +288,7 @@ class ThermalController:
     def _decide(self, decision: events.Decision) -> None:
         if isinstance(decision, events.Move):
             if decision.process in self._incoming:
-                self.core.stay(self._now_ms, decision.process)
+                self.core.host.stay(self._now_ms, decision.process)
             else:
                 self._handovers.start(decision)
         elif isinstance(decision, events.Freeze) and decision.process not in self._incoming:
@@ -304,7 +304,7 @@ class ThermalController:
             self._outgoing[move.process] = self._now_ms + MIGRATION_TIMEOUT_MS
             self._decisions.append(Move(move.process, move.target))
         else:
-            self.core.stay(self._now_ms, move.process)
+            self.core.host.stay(self._now_ms, move.process)
 
     def _accept_handover(self, sender: int, deal: ReservationMessage) -> bool:
         """Accepts an incoming job if it has a valid reservation, and counts its power as load."""
@@ -312,10 +312,10 @@ class ThermalController:
         if deal.process in core.hosted or len(self._incoming) >= INCOMING_MAX:
             return False
         watts = float(max(deal.watts, 1))
-        if not core.arrive(sender, deal.deal, watts):
+        if not core.host.arrive(sender, deal.deal, watts):
             return False
         ln_value = deal.ln_price_milli / 1_000
-        core.add(now_ms, events.Hosted(deal.process, watts, ln_value, now_ms))
+        core.host.add(now_ms, events.Hosted(deal.process, watts, ln_value, now_ms))
         self._incoming[deal.process] = now_ms + MIGRATION_TIMEOUT_MS
         return True
 
@@ -342,7 +342,7 @@ class ThermalController:
     @property
     def price_ppm(self) -> int:
         """The local energy price in ppm of cost; below 1,000,000 on a cool node."""
-        ln_price = self.core.posted_ln_price(self._now_ms)
+        ln_price = self.core.host.posted_ln_price(self._now_ms)
         return int(PPM * exp(min(ln_price, LN_PRICE_MAX)))
 
     @property
@@ -353,7 +353,7 @@ class ThermalController:
     @property
     def headroom_mw(self) -> int:
         """Additional power that the node can accept; 0 while the node is rejecting new jobs."""
-        return int(self.core.figures(self._now_ms)["headroom_w"] * UNIT_MW)
+        return int(self.core.host.figures(self._now_ms)["headroom_w"] * UNIT_MW)
 
     # --- the socket -------------------------------------------------------------------------
 

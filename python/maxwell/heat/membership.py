@@ -18,7 +18,7 @@ from __future__ import annotations
 from itertools import zip_longest
 from math import log10
 from struct import Struct
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from maxwell.heat.wire import HEADER_BYTES, PROBE, Kind
 
@@ -45,30 +45,6 @@ Message = tuple[int, int, bytes]
 """An outgoing packet: (recipient, kind, payload)."""
 
 
-class Membership(Protocol):
-    """The failure detector interface that `HeatNode` requires."""
-
-    def watch(self, nodes: Iterable[int]) -> None:
-        """Sets the nodes to probe."""
-        ...
-
-    def tick(self, now_ms: int) -> list[Message]:
-        """Handles timeouts and probes the next node."""
-        ...
-
-    def receive(self, now_ms: int, kind: int, sender: int, data: bytes) -> list[Message] | None:
-        """Returns the responses to a packet, or None if it is malformed."""
-        ...
-
-    def next_ms(self, now_ms: int) -> int:
-        """Returns the time at which `tick` is next due."""
-        ...
-
-    def dead(self, node: int) -> bool:
-        """Whether a node is considered dead."""
-        ...
-
-
 class _Member:
     __slots__ = ("deadline_ms", "incarnation", "since_ms", "status", "witnesses")
 
@@ -83,23 +59,6 @@ class _Member:
 
 class Swim:
     """One node's SWIM failure detector."""
-
-    __slots__ = (
-        "_acked",
-        "_ill",
-        "_indirect_sent",
-        "_members",
-        "_node",
-        "_order",
-        "_period_end_ms",
-        "_probe_ms",
-        "_relays",
-        "_rng",
-        "_target",
-        "_updates",
-        "health",
-        "incarnation",
-    )
 
     def __init__(self, node: int, rng: Random) -> None:
         self._node = node

@@ -93,20 +93,6 @@ class DistressGossip:
         interval_ms: minimum time between distress messages from the same node.
     """
 
-    __slots__ = (
-        "_counters",
-        "_deck",
-        "_interval_ms",
-        "_last",
-        "_node",
-        "_queue",
-        "_rng",
-        "_seen",
-        "_verifier",
-        "_zones",
-        "nodes",
-    )
-
     def __init__(
         self,
         node: int,

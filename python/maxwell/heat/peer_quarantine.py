@@ -5,8 +5,8 @@ weak a signal: it found one of eight dishonest nodes among 40, and accused up to
 
 First-hand evidence *quarantines* a peer for ten minutes: it receives no work and its offers are
 rejected. Accusations cannot be verified, so they never cause quarantine. Three accusers within
-three minutes make a peer *doubted* for ten minutes, during which its price counts as at least the
-average of the known peers. Any number of false accusers can do no more harm than that.
+three minutes make a peer *distrusted* for ten minutes, during which its price counts as at least
+the average of the known peers. Any number of false accusers can do no more harm than that.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ OUTLET_PAUSE: Final = 120
 class Quarantine:
     """Tracks peers that this node caught misreporting power, and peers that others accused."""
 
-    __slots__ = ("_accusations", "_doubted_ms", "_until_ms")
+    __slots__ = ("_accusations", "_distrusted_ms", "_until_ms")
 
     def __init__(self) -> None:
         self._accusations: dict[int, dict[int, int]] = {}
         self._until_ms: dict[int, int] = {}
-        self._doubted_ms: dict[int, int] = {}
+        self._distrusted_ms: dict[int, int] = {}
 
     def add(self, now_ms: int, node: int) -> bool:
         """Quarantines a peer that this node caught misreporting; False if already quarantined."""
@@ -62,7 +62,7 @@ class Quarantine:
         if len(accusers) < WITNESSES:
             return False
         del self._accusations[accused]
-        _bounded(self._doubted_ms, accused, now_ms + QUARANTINE_MS)
+        _bounded(self._distrusted_ms, accused, now_ms + QUARANTINE_MS)
         return True
 
     def is_new_accusation(self, now_ms: int, accuser: int, accused: int) -> bool:
@@ -84,7 +84,7 @@ class Quarantine:
 
     def is_distrusted(self, now_ms: int, node: int) -> bool:
         """Returns whether a node is distrusted because of peers' accusations."""
-        return bool(self._doubted_ms) and self._doubted_ms.get(node, 0) > now_ms
+        return bool(self._distrusted_ms) and self._distrusted_ms.get(node, 0) > now_ms
 
 
 def _bounded(table: dict[int, int], node: int, until_ms: int) -> None:

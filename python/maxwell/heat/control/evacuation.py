@@ -1,4 +1,15 @@
-"""Evacuates an overheating node: rejects new work, migrates processes, then suspends."""
+"""Evacuates an overheating node: rejects new work, migrates processes, then suspends.
+
+The node's states are:
+
+- OK or WARM: healthy.
+- DRAINING: its power feed is limited. It moves only the excess load, and freezes nothing.
+- DISTRESS: it is overheating. It moves all processes, and freezes those that it cannot move in
+  time.
+- ASLEEP: it has no load left, and waits to cool.
+
+An evacuating node alerts its peers, which reply with *offers* of spare watts. `book` holds those.
+"""
 
 from __future__ import annotations
 
@@ -48,6 +59,7 @@ class Evacuation:
         self._quarantine = quarantine
         self.book = OfferBook()
         self._evacuation_budget = 0.0
+        """How many processes may move now. It refills over time, which paces the moves."""
         self._evacuation_size = 0
 
     # States.
@@ -111,15 +123,15 @@ class Evacuation:
 
     def _place(self, now_ms: int, dt_s: float, running: list[Hosted]) -> int:
         """Assigns processes to the capacity that peers offered; returns how many were assigned."""
-        partial = self._host.state == State.DRAINING
-        excess_w = self._host.excess_w() if partial else inf
+        is_draining = self._host.state == State.DRAINING
+        excess_w = self._host.excess_w() if is_draining else inf
         since_s = self._host.seconds_in_state(now_ms)
         placed = 0
         self.book.expire(now_ms)
         self._evacuation_budget = refill_evacuation_budget(
             self._evacuation_budget, self._evacuation_size, dt_s, self._settings
         )
-        for process in running if not partial else reversed(running):
+        for process in reversed(running) if is_draining else running:
             if self._evacuation_budget < 1 or excess_w <= 0:
                 break
             offer = self._take_offer(now_ms, process)

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from maxwell.heat.control.host_state import HostState
     from maxwell.heat.control.outbox import Outbox
     from maxwell.heat.gossip import GossipView
-    from maxwell.heat.membership import Membership
+    from maxwell.heat.membership import Swim
     from maxwell.heat.peer_quarantine import Quarantine
 
 DELAY_FILTER: Final = 0.05
@@ -37,7 +37,7 @@ class GossipRounds:
         outbox: Outbox,
         view: GossipView,
         quarantine: Quarantine,
-        membership: Membership,
+        membership: Swim,
         rng: Random,
         seeds: tuple[int, ...],
     ) -> None:

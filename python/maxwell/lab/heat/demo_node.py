@@ -133,9 +133,9 @@ class LiveNode:
         while left >= 5:
             watts = float(min(left, max(5, round(rng.lognormvariate(0, 0.5) * 22))))
             number = (number * 6364136223846793005 + 1442695040888963407) & 0x7FFFFFFFFFFFFFFF
-            self.node.add(0, Hosted(number, watts, max(0.5, rng.gauss(1.2, 0.5)), -60_000))
+            self.node.host.add(0, Hosted(number, watts, max(0.5, rng.gauss(1.2, 0.5)), -60_000))
             left -= watts
-        self.plant.load_w[0] = self.node.load_w()
+        self.plant.load_w[0] = self.node.host.load_w()
         self.plant.settle()
 
     # --- running ----------------------------------------------------------------------------
@@ -179,15 +179,15 @@ class LiveNode:
         if failure_s is not None and now >= failure_s * 1_000 and not plant.fan_dead[0]:
             plant.fan_dead[0] = True
             self._log("the fan died")
-        plant.load_w[0] = node.load_w()
-        plant.asleep[0] = node.asleep
+        plant.load_w[0] = node.host.load_w()
+        plant.asleep[0] = node.host.asleep
         elapsed_s = (now - self._stepped_ms) / 1_000 * self.config.speed
         self._stepped_ms = now
         for _ in range(steps := max(1, round(elapsed_s / STEP_S))):
             plant.step(elapsed_s / steps)
         die, power, inlet = plant.read()
-        node.guard.step(now, float(die[0]), node.load_w())
-        plant.cap_w[0] = node.cap_w()
+        node.guard.step(now, float(die[0]), node.host.load_w())
+        plant.cap_w[0] = node.host.cap_w()
         if tick % (READING_PERIOD_MS // GUARD_PERIOD_MS) == 0:
             watts = float(power[0])
             node.on_reading(now, Reading(float(die[0]), watts, float(inlet[0]), watts))
@@ -215,18 +215,18 @@ class LiveNode:
     def _on_handover_result(self, move: Move, taken: bool) -> None:
         """Completes an outgoing migration that the target accepted or rejected."""
         if taken:
-            self.node.remove(move.process)
+            self.node.host.remove(move.process)
             self._log(f"moved {move.process}")
         else:
-            self.node.bounced(self.udp.now_ms(), move.process)
+            self.node.host.bounced(self.udp.now_ms(), move.process)
             self._log(f"bounce {move.process}")
 
     def _accept_handover(self, sender: int, deal: ReservationMessage) -> bool:
         """Admits an incoming process if it has a valid reservation."""
-        if not self.node.arrive(sender, deal.deal, deal.watts):
+        if not self.node.host.arrive(sender, deal.deal, deal.watts):
             return False
         now = self.udp.now_ms()
-        self.node.add(now, Hosted(deal.process, deal.watts, deal.ln_price_milli / 1_000, now))
+        self.node.host.add(now, Hosted(deal.process, deal.watts, deal.ln_price_milli / 1_000, now))
         self._log(f"took {deal.process} {deal.watts}")
         return True
 

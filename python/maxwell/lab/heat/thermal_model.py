@@ -26,7 +26,6 @@ import numpy as np
 if TYPE_CHECKING:
     from numpy.typing import NDArray
 
-Floats = "NDArray[np.float64]"
 BAND: Final = (0.004, 0.0025, 0.0015)
 """Recirculation coefficients D for the three nearest neighbours on each side, in K/W."""
 

@@ -151,7 +151,7 @@ class Simulation:
     def _place(self) -> None:
         workload = self.workload
         for process, node in zip(workload.processes, workload.node_of, strict=True):
-            self.nodes[node].add(0, process)
+            self.nodes[node].host.add(0, process)
             process.since_ms = -60_000
             self._run_on(process, node)
 
@@ -276,15 +276,15 @@ class Simulation:
         source_node, target_node = self.nodes[i], self.nodes[target]
         process = source_node.hosted[move.process]
         reachable = not (self.network.off or i in self.network.dead or target in self.network.dead)
-        if reachable and target_node.arrive(source_node.node, move.deal, process.watts):
-            source_node.remove(move.process)
+        if reachable and target_node.host.arrive(source_node.node, move.deal, process.watts):
+            source_node.host.remove(move.process)
             process.frozen = False
-            target_node.add(self.now_ms, process)
+            target_node.host.add(self.now_ms, process)
             self._run_on(process, target)
             self.log(target, f"arrive {move.process} {i}")
         else:
             self._locations[move.process] = ("frozen", i)
-            source_node.bounced(self.now_ms, move.process)
+            source_node.host.bounced(self.now_ms, move.process)
             self.metrics.bounced += 1
             self.log(i, f"bounce {move.process} {target}")
 
@@ -362,7 +362,7 @@ class Simulation:
         for i in np.flatnonzero(low | near):
             node = self.nodes[i]
             node.guard.step(now_ms, float(die[i]), float(plant.load_w[i]))
-            plant.cap_w[i] = node.cap_w()
+            plant.cap_w[i] = node.host.cap_w()
 
     def _deliveries(self, now_ms: int) -> None:
         """Notifies processes that received under 90 % of the work they paid for."""
@@ -371,7 +371,7 @@ class Simulation:
             node = self.nodes[i]
             for process in node.hosted.values():
                 if not process.frozen and not process.moving:
-                    node.delivered(now_ms, process.process, float(ratio[i]))
+                    node.host.delivered(now_ms, process.process, float(ratio[i]))
 
     def _inject_events(self, now_ms: int) -> None:
         """Injects the scenario's faults and load changes that are due."""
@@ -411,7 +411,7 @@ class Simulation:
             self.metrics.feed_limit_w = share * len(members)
             for i in members:
                 self.nodes[i].set_feed_limit(self.now_ms, share)
-                plant.cap_w[i] = self.nodes[i].cap_w()
+                plant.cap_w[i] = self.nodes[i].host.cap_w()
                 self._drain(i)
 
     def _failed(self, failing: list[int]) -> None:

@@ -225,7 +225,7 @@ class Metrics:
         if now_ms >= self._settled_ms and now_ms % 10_000 == 0:
             self._sample(now_ms)
         if sim.config.keep_series:
-            prices = np.array([node.posted_ln_price(now_ms) for node in sim.nodes])
+            prices = np.array([node.host.posted_ln_price(now_ms) for node in sim.nodes])
             self.series.append(
                 (now_ms / 1_000, sim.plant.t_die_c.copy(), prices, sim.plant.load_w.copy())
             )
@@ -271,7 +271,7 @@ class Metrics:
             before = self._lies.get(i, 0.0)
             self._lies[i] = before + (self._lie_effect(node) - before) / self._lie_turns[i]
             if now_ms >= self._settled_ms:
-                # Apply the same weight as `HeatNode.reference_heat`.
+                # Apply the same weight as `HostState.reference_heat`.
                 effect = abs(self._lies[i]) * mean_share(node.settings, node.nodes)
                 self._shift = max(self._shift, exp(node.settings.kappa * effect) - 1)
 
@@ -309,12 +309,12 @@ class Metrics:
         start_ms = sim.config.scenario.duration_s * 1_000
         alive = [i for i in range(sim.config.nodes) if i not in sim.network.dead]
         calm = [i for i in alive if sim.nodes[i].machine.state in (State.OK, State.WARM)]
-        quiet = [i for i in calm if not sim.nodes[i].zone_alarmed(start_ms)]
+        quiet = [i for i in calm if not sim.nodes[i].alerts.zone_alarmed(start_ms)]
         origin = (quiet or calm or alive)[0]
         node = sim.nodes[origin]
         sim.now_ms = start_ms
         before = node.gossip.seq
-        node.raise_alarm(start_ms)
+        node.alerts.raise_alarm(start_ms)
         key = (node.node, node.boot, before + 1)
         sim._drain(origin)  # pyright: ignore[reportPrivateUsage]
         wanted = 0.99 * len(alive)
@@ -352,7 +352,7 @@ class Metrics:
         return worst
 
     def report(self) -> HeatReport:
-        from maxwell.heat.price_loop_stability import loop_gain_per_s, margins
+        from maxwell.heat.price_loop_stability import margins
 
         sim, settings = self._sim, self._sim.config.settings
         scenario, plant = sim.config.scenario, sim.plant
@@ -371,7 +371,7 @@ class Metrics:
         distressed = [at for i, at in self._distress_ms.items() if i in self._load_at_fault]
         delay = float(np.mean(self._delays)) if self._delays else 0.0
         load = float(plant.load_w.mean())
-        gain = self._gain(load, delay, loop_gain_per_s)
+        gain = self._gain(load, delay)
         loop = margins(gain, max(delay, 0.1))
         frozen_now = sum(p.frozen for node in sim.nodes for p in node.hosted.values())
         ages = np.array(self._ages) / 1_000 if self._ages else np.zeros(1)
@@ -439,11 +439,10 @@ class Metrics:
             trace_sha256=sim.trace_sha256,
         )
 
-    def _gain(self, load_w: float, delay_s: float, gain: object) -> float:
+    def _gain(self, load_w: float, delay_s: float) -> float:
         from maxwell.heat.price import redecide_s
         from maxwell.heat.price_loop_stability import loop_gain_per_s
 
-        del gain
         sim, settings = self._sim, self._sim.config.settings
         # Failed nodes accept no migrations, so they are not part of the control loop.
         nodes = [n for n, fails in zip(sim.nodes, self._failing, strict=True) if not fails]

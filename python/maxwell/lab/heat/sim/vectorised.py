@@ -329,7 +329,7 @@ class VectorModel:
     ) -> NDArray[np.float64]:
         """Returns how much each process would raise ln(price) on its target node.
 
-        See `HeatNode._price_impact`.
+        See `TargetSelector._price_impact`.
         """
         s = self.config.settings
         rise = self.resistance[to] * self.watts[movers] / (s.trip_c - s.reference_c)
