@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from fractions import Fraction
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from maxwell.energy import EnergySplit, NodeReading, apportion, attribute, unattributed_warning
+from maxwell.energy import EnergySplit, NodeReading, attribute, unattributed_warning
 from maxwell.errors import EnergyError
 
 UJ = st.integers(0, 10**15)
@@ -59,24 +57,3 @@ def test_unattributed_energy_above_five_percent_warns(
         assert warning is not None
         assert message in warning
         assert "6.0 %" in warning
-
-
-@given(total=st.integers(0, 10**12), weights=st.lists(st.integers(0, 10**9), min_size=1))
-def test_apportionment(total: int, weights: list[int]) -> None:
-    """Parts sum to the total, are within one unit of quota and are monotone in weight."""
-    parts = apportion(total, weights)
-    assert sum(parts) == total
-    shares = weights if sum(weights) else [1] * len(weights)
-    for part, share in zip(parts, shares, strict=True):
-        quota = Fraction(total * share, sum(shares))
-        assert quota - 1 < part < quota + 1
-    order = sorted(range(len(parts)), key=lambda i: (shares[i], -i))
-    assert [parts[i] for i in order] == sorted(parts)
-
-
-def test_apportionment_edge_cases() -> None:
-    assert apportion(0, []) == []
-    assert apportion(5, [1, 1]) == [3, 2]  # ties to the lower index
-    for total, weights in ((1, []), (-1, [1]), (1, [-1])):
-        with pytest.raises(EnergyError):
-            apportion(total, weights)

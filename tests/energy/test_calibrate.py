@@ -14,8 +14,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from maxwell.energy import HostPaths, Measurement, calibrate
-from maxwell.energy.calibrate import KERNELS
+from maxwell.energy import HostPaths
+from maxwell.energy.calibrate import KERNELS, Measurement, measure_machine
 from maxwell.energy.nnls import nnls
 from maxwell.errors import EnergyError
 from support.energy.fakes import FakeClock, FakeMachine
@@ -29,7 +29,7 @@ NO_SENSORS = HostPaths(sysfs=HostPaths().sysfs / "nowhere")
 
 def test_without_a_sensor_only_speeds_are_measured() -> None:
     cpu = SimulatedCpu(FakeClock(), None, alpha=0, beta=0, idle_mw=0)
-    model = calibrate(cpu.measure, host=NO_SENSORS, cells=2, clock_ns=cpu.clock)
+    model = measure_machine(cpu.measure, host=NO_SENSORS, clock_ns=cpu.clock).model(cells=2)
     assert (model.alpha_pj_per_fuel, model.beta_pj_per_ns) == (0, 5_000)
     assert (model.core_power_mw, model.idle_power_mw) == (5_000, 2_000)
     assert model.picoseconds_per_fuel == 95  # the median of spin, sieve and leech
@@ -43,7 +43,9 @@ def test_counters_separate_fuel_and_time_coefficients(tmp_path: Path) -> None:
     machine, clock = FakeMachine(tmp_path), FakeClock()
     machine.zone("intel-rapl:0", "package-0", 0)
     cpu = SimulatedCpu(clock, machine, alpha=150, beta=3_000, idle_mw=8_000)
-    model = calibrate(cpu.measure, host=machine.host, clock_ns=clock, pause_ns=cpu.pause)
+    model = measure_machine(
+        cpu.measure, host=machine.host, clock_ns=clock, pause_ns=cpu.pause
+    ).model()
     assert model.provenance == "silicon"
     assert "RAPL (package-0)" in model.source
     assert abs(model.alpha_pj_per_fuel - 150) <= 2
@@ -58,27 +60,27 @@ def test_counters_separate_fuel_and_time_coefficients(tmp_path: Path) -> None:
 def test_guest_startup_is_excluded_from_fuel_speed() -> None:
     cpu = SimulatedCpu(FakeClock(), None, alpha=0, beta=0, idle_mw=0)
     cpu.start_ns = 300_000
-    model = calibrate(cpu.measure, host=NO_SENSORS, clock_ns=cpu.clock)
+    model = measure_machine(cpu.measure, host=NO_SENSORS, clock_ns=cpu.clock).model()
     assert model.picoseconds_per_fuel == 95
 
 
 def test_speed_is_measured_for_kernels_that_exit_early() -> None:
     cpu = SimulatedCpu(FakeClock(), None, alpha=0, beta=0, idle_mw=0)
-    model = calibrate(
+    model = measure_machine(
         lambda kernel, fuel: cpu.measure(kernel, min(fuel, 1_000_000)),
         host=NO_SENSORS,
         clock_ns=cpu.clock,
-    )
+    ).model()
     assert model.picoseconds_per_fuel == 95
 
 
-def test_explicit_power_values_skip_fitting(tmp_path: Path) -> None:
+def test_explicit_power_values_replace_the_fit(tmp_path: Path) -> None:
     machine, clock = FakeMachine(tmp_path), FakeClock()
     machine.zone("intel-rapl:0", "package-0", 0)
     cpu = SimulatedCpu(clock, machine, alpha=150, beta=3_000, idle_mw=8_000)
-    model = calibrate(
-        cpu.measure, core_power_mw=4_000, idle_power_mw=900, host=machine.host, clock_ns=clock
-    )
+    model = measure_machine(
+        cpu.measure, host=machine.host, clock_ns=clock, pause_ns=cpu.pause
+    ).model(4_000, 900)
     assert (model.beta_pj_per_ns, model.idle_power_mw) == (4_000, 900)
     assert model.provenance == "modelled"
 
@@ -87,7 +89,9 @@ def test_stuck_counter_falls_back_to_model(tmp_path: Path) -> None:
     machine, clock = FakeMachine(tmp_path), FakeClock()
     machine.zone("intel-rapl:0", "package-0", 0)
     cpu = SimulatedCpu(clock, None, alpha=0, beta=0, idle_mw=0)
-    model = calibrate(cpu.measure, host=machine.host, clock_ns=clock, pause_ns=clock.advance)
+    model = measure_machine(
+        cpu.measure, host=machine.host, clock_ns=clock, pause_ns=clock.advance
+    ).model()
     assert model.provenance == "modelled"
 
 
@@ -98,7 +102,7 @@ def test_invalid_kernel_measurement_is_rejected(bad: dict[str, int]) -> None:
         return Measurement(**figures)
 
     with pytest.raises(EnergyError) as caught:
-        calibrate(measure, host=NO_SENSORS)
+        measure_machine(measure, host=NO_SENSORS)
     assert caught.value.code == "MX1401"
 
 

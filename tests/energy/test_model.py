@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from maxwell.energy import EnergyModel
-from maxwell.energy.model import fold_alpha_pj_per_fuel
+from maxwell.energy.model import deterministic_pj_per_fuel
 from maxwell.errors import EnergyError
 
 
@@ -46,12 +46,9 @@ def test_cpu_energy_is_power_times_time(cpu_ns: int, core: int) -> None:
     assert model.interval_uj(uj) * 10**6 >= uj * 400_000
 
 
-@given(alpha=st.integers(0, 10**6), beta=st.integers(0, 10**6), ps=st.integers(0, 10**4))
-def test_folding_is_within_a_picojoule(alpha: int, beta: int, ps: int) -> None:
-    folded = fold_alpha_pj_per_fuel(
-        alpha_pj_per_fuel=alpha, beta_pj_per_ns=beta, picoseconds_per_fuel=ps
-    )
-    assert 0 <= (alpha * 1_000 + beta * ps) - folded * 1_000 < 1_000
+@given(core_power_mw=st.integers(0, 10**6))
+def test_folding_is_within_a_picojoule(core_power_mw: int) -> None:
+    assert 0 <= core_power_mw * 20 - deterministic_pj_per_fuel(core_power_mw) * 1_000 < 1_000
 
 
 @pytest.mark.parametrize(

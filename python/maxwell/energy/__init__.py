@@ -3,22 +3,18 @@
 Every value carries its provenance (`wall`, `silicon`, `host`, `modelled` or `simulated`) and an
 uncertainty interval. Neither root nor a sensor is required: energy is measured if RAPL counters are
 readable, and modelled otherwise.
-
-Names are imported lazily, except `calibrate`, which shares its module's name.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.energy.calibrate import Measure, Measurement, calibrate
 from maxwell.util.lazy import lazy_names
 
 if TYPE_CHECKING:
     from maxwell.energy.attribution import (
         NO_ENERGY,
         EnergySplit,
-        apportion,
         attribute,
         unattributed_warning,
     )
@@ -31,7 +27,6 @@ _LAZY_EXPORTS: Final = {
     "maxwell.energy.attribution": (
         "NO_ENERGY",
         "EnergySplit",
-        "apportion",
         "attribute",
         "unattributed_warning",
     ),
@@ -51,9 +46,7 @@ _LAZY_EXPORTS: Final = {
         "Provenance",
     ),
 }
-__getattr__, __dir__ = lazy_names(
-    __name__, _LAZY_EXPORTS, also=("Measure", "Measurement", "calibrate")
-)
+__getattr__, __dir__ = lazy_names(__name__, _LAZY_EXPORTS)
 
 __all__ = [
     "NO_ENERGY",
@@ -63,14 +56,10 @@ __all__ = [
     "EnergyModel",
     "EnergySplit",
     "HostPaths",
-    "Measure",
-    "Measurement",
     "NodeMeter",
     "NodeReading",
     "ProcessCpuClock",
     "Provenance",
-    "apportion",
     "attribute",
-    "calibrate",
     "unattributed_warning",
 ]

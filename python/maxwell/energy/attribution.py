@@ -6,15 +6,12 @@ difference is reported as `unattributed` and is never spread over the processes.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 import msgspec
 
 from maxwell.errors import EnergyError, InternalError
 from maxwell.units import format_energy
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 UNATTRIBUTED_PPM_MAX: Final = 50_000
 """The report warns if more than 5 % of active energy is unattributed."""
@@ -113,34 +110,3 @@ def unattributed_warning(split: EnergySplit, *, provenance: str) -> str | None:
         f"{value} is unattributed: the causes are scheduler overhead (auctions, billing and "
         "messaging) and the limited resolution of the kernel's CPU accounting"
     )
-
-
-def apportion(total: int, weights: Sequence[int]) -> list[int]:
-    """Splits `total` in proportion to `weights` so that the parts sum to it exactly.
-
-    Uses the largest remainder (Hamilton) method, breaking ties by lowest index. Every part is
-    within one unit of its exact share. All-zero weights are treated as equal. Deterministic, O(n
-    log n).
-
-    Raises:
-        EnergyError: MX1400 if an argument is negative, or `total` is nonzero and `weights` is
-            empty.
-    """
-    if total < 0 or any(weight < 0 for weight in weights):
-        raise EnergyError(f"cannot apportion {total}: the total and weights must not be negative")
-    if not weights:
-        if total:
-            raise EnergyError(f"cannot apportion {total}: the list of weights is empty")
-        return []
-    sum_weights = sum(weights)
-    shares = list(weights) if sum_weights else [1] * len(weights)
-    divisor = sum_weights or len(weights)
-    parts = [total * share // divisor for share in shares]
-    order = sorted(range(len(shares)), key=lambda i: (-(total * shares[i] % divisor), i))
-    for index in order[: total - sum(parts)]:
-        parts[index] += 1
-    if sum(parts) != total:
-        raise InternalError(
-            f"apportioned parts sum to {sum(parts)}, expected {total}", code="MX1302"
-        )
-    return parts

@@ -31,10 +31,9 @@ import msgspec
 from maxwell.energy.host_paths import HostPaths
 from maxwell.energy.model import (
     INTERVAL_PPM_MIN,
-    PICOSECONDS_PER_FUEL_DETERMINISTIC,
     SWITCH_NS_DEFAULT,
     EnergyModel,
-    fold_alpha_pj_per_fuel,
+    deterministic_pj_per_fuel,
 )
 from maxwell.energy.nnls import nnls
 from maxwell.energy.sources.rapl import RaplSource
@@ -132,36 +131,6 @@ class _BenchmarkRun(msgspec.Struct, frozen=True):
     def busy_ns(self) -> int:
         """CPU time used between the energy counter readings before and after the run."""
         return self.measurement.cpu_ns + self.measurement.around_ns
-
-
-def calibrate(
-    measure: Measure,
-    *,
-    core_power_mw: int | None = None,
-    idle_power_mw: int | None = None,
-    host: HostPaths | None = None,
-    cells: int = 1,
-    clock_ns: Callable[[], int] = time.monotonic_ns,
-    pause_ns: Callable[[int], None] | None = None,
-) -> EnergyModel:
-    """Calibrates this machine's energy model. The benchmarks take 0.03 s, or 0.3 s with RAPL.
-
-    Args:
-        measure: runs a benchmark kernel.
-        core_power_mw: power of a busy core above idle. Setting it skips the fit.
-        idle_power_mw: overrides the node's idle power.
-        host: locations of sysfs and procfs.
-        cells: number of worker processes (cells), used for the default idle power.
-        clock_ns: a monotonic clock.
-        pause_ns: sleep function for the idle measurement; defaults to `time.sleep`.
-
-    Raises:
-        EnergyError: MX1401 if a kernel reports zero fuel or time.
-    """
-    calibration = measure_machine(
-        measure, counters=core_power_mw is None, host=host, clock_ns=clock_ns, pause_ns=pause_ns
-    )
-    return calibration.model(core_power_mw, idle_power_mw, cells=cells)
 
 
 def measure_machine(
@@ -318,11 +287,7 @@ def _fit_model(
         gamma_pj_per_byte=gamma,
         delta_pj_per_call=delta,
         switch_pj=core_power * switch_ns,
-        alpha_deterministic_pj_per_fuel=fold_alpha_pj_per_fuel(
-            alpha_pj_per_fuel=0,
-            beta_pj_per_ns=core_power,
-            picoseconds_per_fuel=PICOSECONDS_PER_FUEL_DETERMINISTIC,
-        ),
+        alpha_deterministic_pj_per_fuel=deterministic_pj_per_fuel(core_power),
         picoseconds_per_fuel=picoseconds,
         core_power_mw=core_power,
         idle_power_mw=round(idle_pj_per_ns),

@@ -90,20 +90,8 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
         Raises:
             EnergyError: MX1400 if a value is out of range, or both α and β are zero.
         """
-        for name in (
-            "alpha_pj_per_fuel",
-            "beta_pj_per_ns",
-            "gamma_pj_per_byte",
-            "delta_pj_per_call",
-            "switch_pj",
-            "alpha_deterministic_pj_per_fuel",
-            "picoseconds_per_fuel",
-            "core_power_mw",
-            "idle_power_mw",
-            "relative_interval_ppm",
-        ):
-            value: int = getattr(self, name)
-            if not 0 <= value < 2**53:
+        for name, value in msgspec.structs.asdict(self).items():
+            if not isinstance(value, str) and not 0 <= value < 2**53:
                 raise EnergyError(f"invalid energy model: {name} out of range: {value}")
         if self.alpha_pj_per_fuel == 0 and self.beta_pj_per_ns == 0:
             raise EnergyError(
@@ -140,11 +128,7 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
         """
         core = CORE_POWER_MW_DEFAULT if core_power_mw is None else core_power_mw
         idle = IDLE_POWER_PER_CELL_MW_DEFAULT * cells if idle_power_mw is None else idle_power_mw
-        alpha = fold_alpha_pj_per_fuel(
-            alpha_pj_per_fuel=0,
-            beta_pj_per_ns=core,
-            picoseconds_per_fuel=PICOSECONDS_PER_FUEL_DETERMINISTIC,
-        )
+        alpha = deterministic_pj_per_fuel(core)
         return cls(
             alpha_pj_per_fuel=alpha,
             beta_pj_per_ns=0,
@@ -196,11 +180,7 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
             gamma_pj_per_byte=0,
             delta_pj_per_call=0,
             switch_pj=core * switch_ns,
-            alpha_deterministic_pj_per_fuel=fold_alpha_pj_per_fuel(
-                alpha_pj_per_fuel=0,
-                beta_pj_per_ns=core,
-                picoseconds_per_fuel=PICOSECONDS_PER_FUEL_DETERMINISTIC,
-            ),
+            alpha_deterministic_pj_per_fuel=deterministic_pj_per_fuel(core),
             picoseconds_per_fuel=picoseconds_per_fuel,
             core_power_mw=core,
             idle_power_mw=idle,
@@ -246,14 +226,10 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
         return -(-abs(energy_uj) * self.relative_interval_ppm // 1_000_000)
 
 
-def fold_alpha_pj_per_fuel(
-    *, alpha_pj_per_fuel: int, beta_pj_per_ns: int, picoseconds_per_fuel: int
-) -> int:
-    """Returns the picojoules per unit of Wasm fuel, including the cost of its CPU time.
-
-    Assumes that each unit of fuel takes `picoseconds_per_fuel`.
+def deterministic_pj_per_fuel(core_power_mw: int) -> int:
+    """Returns the energy of a busy core during the time that deterministic mode gives one fuel.
 
     Rounds down, so the error is below 1 pJ per fuel, and zero at the defaults.
     """
-    assert min(alpha_pj_per_fuel, beta_pj_per_ns, picoseconds_per_fuel) >= 0
-    return alpha_pj_per_fuel + beta_pj_per_ns * picoseconds_per_fuel // 1_000
+    assert core_power_mw >= 0
+    return core_power_mw * PICOSECONDS_PER_FUEL_DETERMINISTIC // 1_000

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from maxwell.energy import Measurement
+from maxwell.energy.calibrate import Measurement
 from support.energy.fakes import FakeClock, FakeMachine
 
 # kernel: picoseconds per fuel; bytes and calls per million fuel

@@ -1,4 +1,9 @@
-"""Non-blocking access to the inventory and to the energy of watched cards."""
+"""Non-blocking access to the inventory and to the energy of watched cards.
+
+A call into the NVIDIA driver can hang for good, so a worker process makes all calls, and is
+replaced if it falls silent. It sends an `Inventory`, then a `Card` that describes each entry, and
+then `Sample`s of the watched cards. A *gap* is a time in which a card cannot be read.
+"""
 
 from __future__ import annotations
 
@@ -106,6 +111,7 @@ class GpuMonitor:
         self._watchers: Counter[str] = Counter()
         self._silent_ns: dict[str, int] = {}
         self._host = Inventory()
+        """All cards of the machine, of which `inventory` has the visible ones."""
         self._killed: list[WorkerProcess] = []
         if self.inventory is None:
             mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
@@ -188,7 +194,7 @@ class GpuMonitor:
     def _follow(self, worker: WorkerProcess, backoff_ns: int) -> None:
         """Handles a worker's messages until it should be replaced."""
         age_ns, checked_ns, deadline_ns = 0, time.monotonic_ns(), _START_NS
-        undescribed: set[int] | None = None
+        undescribed: set[int] | None = None  # The cards that lack a `Card`, once they are listed.
         while not self._closed:
             with self._changed:
                 watched = frozenset(self._watchers)

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.energy import EnergyModel, HostPaths, Measurement
-from maxwell.energy.calibrate import Calibration, measure_idle_mw, measure_machine
+from maxwell.energy import EnergyModel, HostPaths
+from maxwell.energy.calibrate import Calibration, Measurement, measure_idle_mw, measure_machine
 from maxwell.energy.cpu_time import own_cpu_ns
 from maxwell.energy.model import INTERVAL_PPM_MIN
 from maxwell.energy.sources.rapl_zones import expected_zones, find_zones
