@@ -3,6 +3,13 @@
 Each scale ratio becomes a multiplier and a shift. Each chain of elementwise functions becomes a
 table covering every requantised value q within the static bound. Operations that only clamp to the
 same range share one table.
+
+A step computes an integer sum (its accumulator), *requantises* that to q with the multiplier and
+shift, and looks q up in its table. Throughout:
+
+- `unit` is the real value of one step of q, and `sums` that of one step of each accumulator.
+- `ranges` has the least and greatest integer of each tensor so far.
+- A *dead* channel has weights so small that its output barely depends on the input.
 """
 
 from __future__ import annotations
@@ -238,12 +245,13 @@ def _lower_linear(
     with np.errstate(all="ignore"):
         sums = [float(np.float32(scale) * np.float32(s)) for s in scales]
     bias = np.zeros(count) if step.bias is None else step.bias.real()
+    # How far the input can move each channel from its bias, as a real value.
     swings = np.asarray(accumulator_bounds(op, ranges, ints), np.float64) * scale * scales
 
     def channels_at(unit: float) -> Channels:
         return Channels(step.fns, unit, scale * scales / unit, bias / unit, swings / unit)
 
-    if not options.rescale_dead_channels:
+    if not options.rescale_dead_channels:  # All channels are treated as live.
         op = replace(op, bias=_bias(step, sums, scale * scales, np.full(len(sums), True)))
         bounds = accumulator_bounds(op, ranges, ints)
         unit = _widened(step, unit, max(s * b for s, b in zip(sums, bounds, strict=True)))
@@ -252,6 +260,7 @@ def _lower_linear(
         imprecise = channels_at(unit).is_imprecise(op.bias, op.requant)
         return _LoweredStep(op, ints, mismatches, imprecise), unit
 
+    # The live channels choose the shift, and the dead ones are then rescaled to fit it.
     unit = _widened(step, unit, float((swings + np.abs(bias)).max()))
     channels = channels_at(unit)
     live = ~channels.dead()

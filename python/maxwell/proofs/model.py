@@ -410,12 +410,8 @@ _KEYS: Final = {
 }
 
 
-def _has_op(entry: object) -> bool:
-    return isinstance(entry, dict) and "op" in entry
-
-
 def _op_from_json(entry: object) -> tuple[Op, int]:
-    kind = cast("dict[str, object]", entry)["op"] if _has_op(entry) else None
+    kind = cast("dict[str, object]", entry).get("op") if isinstance(entry, dict) else None
     if not isinstance(kind, str) or kind not in _KEYS:
         raise ValueError(f"unknown operation {kind!r}")
     op_fields = _fields(entry, _KEYS[kind])

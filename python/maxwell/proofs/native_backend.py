@@ -7,12 +7,15 @@ message, are translated into Maxwell error codes.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn, Protocol, Self
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, Self
 
 import maxwell._native as native
 from maxwell.errors import InternalError, ProofError
 
 if TYPE_CHECKING:
+    from collections.abc import Generator
+
     import numpy as np
     from numpy.typing import NDArray
 
@@ -62,13 +65,29 @@ class HiddenProof(NamedTuple):
     """Secret seed used to create the input commitment."""
 
 
-def raise_failure(error: Exception) -> NoReturn:
-    """Re-raises a native failure as a Maxwell error."""
-    kind, message = (*error.args, "", "")[:2]
-    code = CODES.get(str(kind))
-    if code is None:
-        raise InternalError(str(message) or str(error)) from error
-    raise ProofError(str(message), code=code, hint=HINTS.get(code)) from error
+@contextmanager
+def native_errors() -> Generator[None]:
+    """Re-raises native failures as Maxwell errors."""
+    try:
+        yield
+    except native.ProofFailure as error:
+        kind, message = (*error.args, "", "")[:2]
+        code = CODES.get(str(kind))
+        if code is None:
+            raise InternalError(str(message) or str(error)) from error
+        raise ProofError(str(message), code=code, hint=HINTS.get(code)) from error
+
+
+@contextmanager
+def _untrusted_input() -> Generator[None]:
+    """Like `native_errors`, but reports a malformed model or data as a rejection (MX1706)."""
+    with native_errors():
+        try:
+            yield
+        except native.ProofFailure as error:
+            if error.args[:1] in {("invalid_model",), ("invalid_data",)}:
+                raise ProofError(str(error.args[-1]), code="MX1706") from error
+            raise
 
 
 def register(
@@ -91,7 +110,7 @@ def register(
     Raises:
         ProofError: MX1703 if the model is invalid.
     """
-    try:
+    with native_errors():
         return native.ProofModel(
             model.to_json(),
             model.weight_bytes(),
@@ -100,8 +119,6 @@ def register(
             opened=opened,
             security=security,
         )
-    except native.ProofFailure as error:
-        raise_failure(error)
 
 
 def run(
@@ -112,10 +129,8 @@ def run(
     Raises:
         ProofError: MX1705 if the input is invalid.
     """
-    try:
+    with native_errors():
         y = model.run(to_bytes(x), batch=len(x))
-    except native.ProofFailure as error:
-        raise_failure(error)
     return _from_bytes(y).reshape(len(x), *output_shape)
 
 
@@ -125,10 +140,8 @@ def link[ProverT: Prover](old: ProverT, new: ProverT) -> bytes:
     Raises:
         ProofError: MX1716 if either commitment has no openings left.
     """
-    try:
+    with native_errors():
         return old.link(new)
-    except native.ProofFailure as error:
-        raise_failure(error)
 
 
 def verify_link(old: bytes, new: bytes, proof: bytes) -> None:
@@ -162,10 +175,8 @@ def prove(
     Raises:
         ProofError: MX1705 if the input is invalid; MX1716 if no openings are left.
     """
-    try:
+    with native_errors():
         proof, y = model.prove(to_bytes(x), context=context, batch=len(x))
-    except native.ProofFailure as error:
-        raise_failure(error)
     return _from_bytes(y).reshape(len(x), *output_shape), proof
 
 
@@ -175,12 +186,8 @@ def verify(header: bytes, *, x: bytes, y: bytes, batch: int, context: bytes, pro
     Raises:
         ProofError: MX1706 if the proof is invalid, or the header, input or output is malformed.
     """
-    try:
+    with _untrusted_input():
         native.proof_verify(header, proof, input=x, output=y, context=context, batch=batch)
-    except native.ProofFailure as error:
-        if error.args[:1] in {("invalid_model",), ("invalid_data",)}:
-            raise ProofError(str(error.args[-1]), code="MX1706") from error
-        raise_failure(error)
 
 
 def prove_hidden_input(model: Registered, x: NDArray[np.int16], context: bytes) -> HiddenProof:
@@ -189,10 +196,8 @@ def prove_hidden_input(model: Registered, x: NDArray[np.int16], context: bytes) 
     Raises:
         ProofError: Any error from `prove`, or MX1705 for a non-hiding model.
     """
-    try:
+    with native_errors():
         result = native.proof_prove_hidden_input(model, to_bytes(x), context=context, batch=len(x))
-    except native.ProofFailure as error:
-        raise_failure(error)
     return HiddenProof(*result)
 
 
@@ -205,14 +210,10 @@ def verify_hidden_input(
         ProofError: MX1706 if the proof is invalid, the header, commitment or output is malformed,
             or the model is non-hiding.
     """
-    try:
+    with _untrusted_input():
         native.proof_verify_hidden_input(
             header, proof, commitment=commitment, output=y, context=context, batch=batch
         )
-    except native.ProofFailure as error:
-        if error.args[:1] in {("invalid_model",), ("invalid_data",)}:
-            raise ProofError(str(error.args[-1]), code="MX1706") from error
-        raise_failure(error)
 
 
 def commit_input(header: bytes, x: bytes, *, batch: int, seed: bytes) -> bytes:
@@ -221,12 +222,8 @@ def commit_input(header: bytes, x: bytes, *, batch: int, seed: bytes) -> bytes:
     Raises:
         ProofError: MX1706 if the header, input or seed is malformed, or the model is non-hiding.
     """
-    try:
+    with _untrusted_input():
         return native.proof_commit_input(header, x, seed=seed, batch=batch)
-    except native.ProofFailure as error:
-        if error.args[:1] in {("invalid_model",), ("invalid_data",)}:
-            raise ProofError(str(error.args[-1]), code="MX1706") from error
-        raise_failure(error)
 
 
 def digest(header: bytes) -> bytes:

@@ -57,14 +57,18 @@ def _zero_point(b: Builder, node: Node, index: int) -> NDArray[np.generic]:
     return zero
 
 
-def quantize(b: Builder, node: Node) -> None:
-    """Converts a QuantizeLinear node, evaluating it immediately if its input is a constant."""
+def _reject_blocks(node: Node) -> None:
     if int_attribute(node, "block_size", 0):
         raise node_error(
             node.label,
             "block quantisation is not supported",
             "quantise per tensor, or per channel for weights",
         )
+
+
+def quantize(b: Builder, node: Node) -> None:
+    """Converts a QuantizeLinear node, evaluating it immediately if its input is a constant."""
+    _reject_blocks(node)
     if node.inputs and node.inputs[0] in b.constants:
         b.fold(node, _quantise_constant(b, node))
         return
@@ -108,12 +112,7 @@ def _broadcast_along(
 
 def dequantize(b: Builder, node: Node) -> None:
     """Converts a DequantizeLinear node applied to a constant or a quantised activation."""
-    if int_attribute(node, "block_size", 0):
-        raise node_error(
-            node.label,
-            "block quantisation is not supported",
-            "quantise per tensor, or per channel for weights",
-        )
+    _reject_blocks(node)
     if node.inputs and node.inputs[0] in b.constants:
         b.constants[node.outputs[0]] = _quantised_constant(
             b, node, 0, int_attribute(node, "axis", 1)

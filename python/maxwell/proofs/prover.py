@@ -253,30 +253,23 @@ class Model:
                 lineage = self._hidden.lineage
             registered = self._registered
         if hide_input:
-            result = native_backend.prove_hidden_input(registered, ints, context)
-            return Proof(
-                header=registered.header,
-                input=b"",
-                output=result.output,
-                batch=len(ints),
-                context=context,
-                proof=result.proof,
-                lineage=encode_lineage(lineage),
-                input_commitment=result.commitment,
-                opening=InputOpening(
-                    commitment=result.commitment, batch=len(ints), seed=result.seed
-                ),
-                network=self.network,
+            data, output, commitment, seed = native_backend.prove_hidden_input(
+                registered, ints, context
             )
-        y, data = native_backend.prove(registered, ints, model.output_shape, context)
+            opening = InputOpening(commitment=commitment, batch=len(ints), seed=seed)
+        else:
+            y, data = native_backend.prove(registered, ints, model.output_shape, context)
+            output, commitment, opening = native_backend.to_bytes(y), b"", None
         return Proof(
             header=registered.header,
-            input=native_backend.to_bytes(ints),
-            output=native_backend.to_bytes(y),
+            input=b"" if hide_input else native_backend.to_bytes(ints),
+            output=output,
             batch=len(ints),
             context=context,
             proof=data,
             lineage=encode_lineage(lineage),
+            input_commitment=commitment,
+            opening=opening,
             network=self.network,
         )
 

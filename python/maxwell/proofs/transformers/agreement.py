@@ -9,8 +9,8 @@ import msgspec
 import numpy as np
 
 from maxwell.errors import ProofError
+from maxwell.proofs.native_backend import native_errors
 from maxwell.proofs.transformers.manifest import Manifest
-from maxwell.proofs.transformers.native_backend import native_errors
 
 if TYPE_CHECKING:
     from pathlib import Path

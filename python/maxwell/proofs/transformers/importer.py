@@ -13,6 +13,7 @@ import msgspec
 
 import maxwell._native as native
 from maxwell.errors import ProofError
+from maxwell.proofs.native_backend import native_errors
 from maxwell.proofs.transformers.agreement import Agreement, measure_agreement
 from maxwell.proofs.transformers.checkpoint_config import parse_config, parse_end_tokens
 from maxwell.proofs.transformers.checkpoint_files import (
@@ -37,7 +38,6 @@ from maxwell.proofs.transformers.manifest import (
     Manifest,
     ModelSummary,
 )
-from maxwell.proofs.transformers.native_backend import native_errors
 from maxwell.proofs.transformers.proof_memory import provable_lengths
 from maxwell.proofs.transformers.quantiser import QuantisedModel, Quantiser
 from maxwell.proofs.transformers.safetensors_reader import find_weight_files, read_headers

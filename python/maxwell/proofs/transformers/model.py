@@ -11,11 +11,12 @@ from typing import TYPE_CHECKING
 from maxwell.errors import ProofError
 from maxwell.proofs.commitment_refresh import refresh_commitment
 from maxwell.proofs.model_store import ModelStore
+from maxwell.proofs.native_backend import native_errors
 from maxwell.proofs.openings import TOTAL_TRANSFORMER_DEFAULT, check_proof_allowed, proofs_left
 from maxwell.proofs.profiles import SECURITY_DEFAULT
 from maxwell.proofs.transformers import proof_memory, proof_size, registration
 from maxwell.proofs.transformers.agreement import Agreement
-from maxwell.proofs.transformers.native_backend import commit, native_errors, weight_sizes
+from maxwell.proofs.transformers.native_backend import commit, weight_sizes
 from maxwell.proofs.transformers.proof import TransformerProof, to_embedding
 from maxwell.proofs.transformers.sampling import Sampler
 from maxwell.proofs.transformers.storage import StoredTransformer, cache_files

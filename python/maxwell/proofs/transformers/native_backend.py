@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import maxwell._native as native
 from maxwell.errors import ProofError
-from maxwell.proofs.native_backend import HINTS, raise_failure
+from maxwell.proofs.native_backend import HINTS, native_errors
 from maxwell.proofs.openings import opened_before
 from maxwell.proofs.transformers.manifest import Architecture, Manifest
 
@@ -27,15 +27,6 @@ class Header(NamedTuple):
     security: int
     openings: int
     """Uses that the commitment allows, or 0 if it does not hide the weights."""
-
-
-@contextmanager
-def native_errors() -> Generator[None]:
-    """Re-raises native failures as Maxwell errors."""
-    try:
-        yield
-    except native.ProofFailure as error:
-        raise_failure(error)
 
 
 @contextmanager

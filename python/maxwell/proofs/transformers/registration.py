@@ -27,6 +27,7 @@ from maxwell.proofs.model_store import (
     variant_key,
     write_error,
 )
+from maxwell.proofs.native_backend import native_errors
 from maxwell.proofs.openings import proofs_left
 from maxwell.proofs.profiles import check_security
 from maxwell.proofs.transformers.hub_files import HUB_PREFIX, HubFiles
@@ -38,7 +39,6 @@ from maxwell.proofs.transformers.manifest import (
 )
 from maxwell.proofs.transformers.native_backend import (
     commit,
-    native_errors,
     weight_sizes,
 )
 from maxwell.proofs.transformers.storage import StoredTransformer, cache_files, source_sha256

@@ -15,13 +15,14 @@ import maxwell._native as native
 from maxwell.errors import ProofError
 from maxwell.proofs.model_store import TransformerMetadata, locked_directory, write_error
 from maxwell.proofs.native_backend import digest as header_digest
+from maxwell.proofs.native_backend import native_errors
 from maxwell.proofs.transformers.manifest import (
     ARCHITECTURE_FILE,
     CHAT_TEMPLATE_FILE,
     TOKENIZER_FILE,
     WEIGHTS_FILE,
 )
-from maxwell.proofs.transformers.native_backend import commit, native_errors, parse_header
+from maxwell.proofs.transformers.native_backend import commit, parse_header
 from maxwell.proofs.transformers.text_codec import TextCodec
 from maxwell.proofs.weight_commitment_state import HidingCommitment
 from maxwell.util.user_file_io import put_file
