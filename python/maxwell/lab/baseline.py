@@ -201,7 +201,7 @@ class BaselineRunner:
             next_tick = max(next_tick + TICK_NS, now)
             if not self._scheduler.tick(now):
                 return
-            burned_uj = self._energy_uj(sum(worker.cpu_ns() for worker in self._workers))
+            burned_uj = self._model.cpu_energy_uj(sum(worker.cpu_ns() for worker in self._workers))
             if burned_uj >= self._plan.target_uj and self._sponsor.has_enough_results:
                 return
             if burned_uj > best_uj:
@@ -285,16 +285,13 @@ class BaselineRunner:
             hint="run `maxwell doctor`, and check the machine's memory and process limits",
         )
 
-    def _energy_uj(self, cpu_ns: int) -> int:
-        return self._model.cpu_energy_uj(cpu_ns)
-
     def _side(self, used_ns: list[int], wall_ns: int, control_ns: int) -> Side:
         guests = tuple(
             GuestResult(
                 name=worker.spec.name,
                 kind=worker.spec.kind,
                 outcome=worker.outcome,
-                energy_uj=self._energy_uj(ns),
+                energy_uj=self._model.cpu_energy_uj(ns),
                 results=len(self._sponsor.paid.get(worker.spec.name, ())),
                 wrong=self._sponsor.wrong[worker.spec.name],
             )
@@ -307,9 +304,9 @@ class BaselineRunner:
             side=self._name,
             scheduler=self._scheduler.description,
             results=self._sponsor.results,
-            energy_uj=self._energy_uj(sum(used_ns)),
-            control_uj=self._energy_uj(control_ns),
-            parasites_uj=self._energy_uj(parasites_ns),
+            energy_uj=self._model.cpu_energy_uj(sum(used_ns)),
+            control_uj=self._model.cpu_energy_uj(control_ns),
+            parasites_uj=self._model.cpu_energy_uj(parasites_ns),
             wall_ns=wall_ns,
             guests=guests,
         )

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
     from maxwell.energy import EnergyModel
     from maxwell.lab.experiment_workload import Plan
+    from maxwell.lab.result_verifier import Sponsor
 
 SIDES: Final[tuple[SideName, ...]] = (
     "market",
@@ -128,7 +129,6 @@ def run_side(
     *,
     pays_credits: int,
     on_joules: Callable[[str, int, int], None] | None = None,
-    wrong_answers_max: int | None = -1,
     keep: dict[str, list[int]] | None = None,
     results_min: int = 0,
 ) -> Side:
@@ -137,22 +137,20 @@ def run_side(
     Args:
         pays_credits: reward per result in the market.
         on_joules: progress callback; see `scientist_vs_leech`.
-        wrong_answers_max: wrong-answer limit per guest; -1 for the default, None for no limit.
         keep: if given, receives the paid primes by guest name.
         results_min: the run continues past its energy target until it has this many results.
     """
     from maxwell.engine.core.temp_dirs import WorkDir
-    from maxwell.lab.result_verifier import WRONG_ANSWERS_MAX, Sponsor
+    from maxwell.lab.result_verifier import Sponsor
 
     def show(joules_uj: int) -> None:
         if on_joules is not None:
             on_joules(side, joules_uj, plan.target_uj)
 
-    limit = WRONG_ANSWERS_MAX if wrong_answers_max == -1 else wrong_answers_max
     with WorkDir() as work_dir:
         directory = work_dir.directory / "published"
         directory.mkdir()
-        with Sponsor(plan, directory, wrong_answers_max=limit, results_min=results_min) as sponsor:
+        with Sponsor(plan, directory, results_min=results_min) as sponsor:
             if side in ("market", "equal-bids"):
                 from maxwell.lab.maxwell_runner import run_market
 
@@ -182,15 +180,13 @@ def _run_baseline(
     side: SideName,
     plan: Plan,
     model: EnergyModel,
-    sponsor: object,
+    sponsor: Sponsor,
     directory: Path,
     show: Callable[[int], None],
 ) -> Side:
     from maxwell.lab.baseline import BaselineRunner
     from maxwell.lab.baseline_schedulers import Allowance, FairShare, Scheduler, Stride, quota
-    from maxwell.lab.result_verifier import Sponsor
 
-    assert isinstance(sponsor, Sponsor)
     scheduler: Scheduler
     match side:
         case "quota":

@@ -1,4 +1,9 @@
-"""Runs a race on a node: gives turns to trials by raising and lowering their bids."""
+"""Runs a race on a node: gives turns to trials by raising and lowering their bids.
+
+`Policy` chooses the turns. A *turn* lets a trial run until it has reported some more values or used
+some more energy (its *effort*). A *slot* holds a running trial, and a *place* a *resident* one,
+which is in memory, running or paused. A *survey* is the periodic check of paused trials and funds.
+"""
 
 from __future__ import annotations
 

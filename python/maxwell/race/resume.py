@@ -1,4 +1,9 @@
-"""Decides how a saved race continues: which trials it keeps, repeats and adds."""
+"""Decides how a saved race continues: which trials it keeps, repeats and adds.
+
+A saved trial is *kept* if its result stands, and otherwise runs again. A *pruned* trial is one that
+the race stopped as unpromising. A trial's name ends in its number, so the new list of commands is
+matched to the saved trials by command, directory and parameters.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +27,7 @@ if TYPE_CHECKING:
 
 _LOST: Final = ("node_lost", "node_shutdown", "supervisor_lost", "results_missing")
 _LIMIT_SHARE: Final = 0.9
+"""A trial that ran out of energy runs again if it has used less than this share of its limit."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -108,16 +114,17 @@ def _runs_again(trial: TrialResult, config: RaceConfig) -> bool:
 
 def _number_trials(config: RaceConfig, earlier: list[TrialResult]) -> dict[int, TrialSpec]:
     """Returns the trials in starting order, by their earlier number or else by a new one."""
-    free = defaultdict[frozenset[tuple[str, str]], dict[int, "TrialSpec"]](dict)
+    # A command with `{index}` must be filled in again to be compared; any other compares as it is.
+    indexed = defaultdict[frozenset[tuple[str, str]], dict[int, "TrialSpec"]](dict)
     twins = defaultdict[tuple[object, ...], list["TrialSpec"]](list)
     for spec in sorted(config.trials, key=lambda spec: spec.number):
         if spec.template.uses_index:
-            free[frozenset(spec.parameters.items())][spec.number] = spec
+            indexed[frozenset(spec.parameters.items())][spec.number] = spec
         else:
             twins[_identity(spec)].append(spec)
     numbers: dict[int, int] = {}
     for trial in earlier:
-        candidates = free[frozenset(trial.parameters.items())]
+        candidates = indexed[frozenset(trial.parameters.items())]
         if same := twins[_identity(trial)]:
             numbers[same.pop(0).number] = _number(trial)
         elif spec := next((spec for spec in candidates.values() if _as_trial(spec, trial)), None):

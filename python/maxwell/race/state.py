@@ -1,4 +1,9 @@
-"""The standings of a live race: its ranking, energy use, warnings and ending."""
+"""The standings of a live race: its ranking, energy use, warnings and ending.
+
+A resumed race has several *runs*, and each start of a trial's command is an *attempt*. Values are
+multiplied by the race's `sign`, so that lower is always better. A judged trial's values are the
+scores of its judge, and any other's are read from its output.
+"""
 
 from __future__ import annotations
 
