@@ -62,7 +62,6 @@ class Engine(ABC):
     Args:
         fleet: the node configuration and the initial processes.
         journal: receives events, warnings and process output.
-        clock: the node's clock.
         is_run: whether the set of processes is fixed, unlike the daemon's.
 
     Attributes:
@@ -401,7 +400,7 @@ class Engine(ABC):
             status = apply_judge(entry, status, self.stopping)
             entry.exit_status, entry.seen_ns = status, self.clock.elapsed_ns
             self.processes.end(entry)
-            if entry.job.judged_exit is not None:  # It has its command's output.
+            if entry.job.is_judge:  # It has its command's output.
                 self.journal.end_output(t_ns, entry.name)
             fields = {"outcome": status.outcome, "cause": status.cause, "reason": status.reason}
             self.journal.event("died", t_ns, process=entry.name, **fields)

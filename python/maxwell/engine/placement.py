@@ -1,4 +1,9 @@
-"""Assigns processes to cells, rebalances them and handles kill requests."""
+"""Assigns processes to cells, rebalances them and handles kill requests.
+
+A process stays pending, without funds, until it can get all that it needs. An idle cell may take a
+Wasm guest that has not run yet from a busy one: the guest is `revoking` until its old cell has
+released it, and then gets a new pid.
+"""
 
 from __future__ import annotations
 
@@ -122,10 +127,7 @@ class Placement(Subsystem):
         try:
             return self._gpus is None or self._gpus.acquire(entry)
         except ConfigError as error:
-            # A lost cluster job can restart on another node.
-            outcome = "lost" if entry.job.epoch else "trapped"
-            status = ExitStatus(outcome, "start_failed", f"could not start: {error.message}")
-            self._engine.end(entry, status, self._engine.clock.elapsed_ns)
+            self._fail_start(entry, error.message, is_nodes_fault=True)
             return False
 
     def _leave_queues(self, entry: ProcessEntry) -> None:
@@ -198,9 +200,8 @@ class Placement(Subsystem):
         is_command = entry.capabilities.tasks > 0
         cells = [c for c in self._cells if c.runs_commands == is_command and not c.is_abandoned]
         if not cells:
-            reason = "could not start: every worker process that could run it has failed"
-            status = ExitStatus("lost" if entry.job.epoch else "trapped", "start_failed", reason)
-            self._engine.end(entry, status, self._engine.clock.elapsed_ns)
+            reason = "every worker process that could run it has failed"
+            self._fail_start(entry, reason, is_nodes_fault=True)
             return
         if not (cells := [cell for cell in cells if cell.is_open]):
             return  # A crashed cell is about to be restarted.
@@ -208,6 +209,10 @@ class Placement(Subsystem):
             entry.limit_reached = True
             self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return
+        self._fund_and_start(entry, cells)
+
+    def _fund_and_start(self, entry: ProcessEntry, cells: list[Cell]) -> None:
+        """Gets a process its credits, cards, room and ports, in that order, and then starts it."""
         economy = self._engine.economy
         free_credits = economy.cover(entry.config.account, entry.funds.start_credits)
         if free_credits < entry.funds.start_credits and self._waits_for_funds(entry):
@@ -289,8 +294,12 @@ class Placement(Subsystem):
         if economy.common_account and not entry.waits.for_credits:  # The advice is for a daemon.
             entry.waits.for_credits = start_wait(economy, entry.config, entry.funds.start_credits)
 
-    def _fail_start(self, entry: ProcessEntry, reason: str) -> None:
-        status = ExitStatus("trapped", "start_failed", f"could not start: {reason}")
+    def _fail_start(
+        self, entry: ProcessEntry, reason: str, *, is_nodes_fault: bool = False
+    ) -> None:
+        # A lost cluster job can restart on another node.
+        outcome = "lost" if is_nodes_fault and entry.job.is_cluster_job else "trapped"
+        status = ExitStatus(outcome, "start_failed", f"could not start: {reason}")
         self._engine.end(entry, status, self._engine.clock.elapsed_ns)
 
     def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
@@ -309,8 +318,7 @@ class Placement(Subsystem):
             self._placed[cell.number] -= 1
 
     def _load_of(self, cell: Cell) -> tuple[int, int]:
-        placed, load = self._placed[cell.number], self._cells.loads[cell.number]
-        return (load, placed) if load else (0, placed)
+        return self._cells.loads[cell.number], self._placed[cell.number]
 
     def send(self, entry: ProcessEntry, credits: int, cell: Cell) -> None:
         """Spawns a process on `cell` with a balance of `credits`."""

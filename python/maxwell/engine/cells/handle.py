@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import os
 import signal
 import socket
@@ -159,10 +158,8 @@ class Cell:
                 sent = self._socket.send(self._outgoing)
             except BlockingIOError:
                 break
-            except OSError as error:
-                if error.errno != errno.EINTR:
-                    # The cell has exited. Its earlier reports can still be read until EOF.
-                    self._outgoing.clear()
+            except OSError:  # The cell has exited. Its earlier reports can still be read until EOF.
+                self._outgoing.clear()
             else:
                 del self._outgoing[:sent]
         if len(self._outgoing) > SEND_BACKLOG_BYTES_MAX:
@@ -180,10 +177,8 @@ class Cell:
                 data = self._socket.recv(_READ_BYTES)
             except BlockingIOError:
                 return
-            except OSError as error:
-                if error.errno != errno.EINTR:
-                    self.is_open = False
-                continue
+            except OSError:
+                data = b""
             if not data:
                 self.is_open = False
                 return

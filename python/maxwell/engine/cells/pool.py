@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING, Final
 from maxwell.engine.cells.handle import Cell
 from maxwell.engine.cells.shared_memory import create_core_file
 from maxwell.engine.cells.topology import cell_cpus, node_cores
+from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.errors import MaxwellError
+from maxwell.market.rent import RENT_PER_MIB, RENT_PER_PROCESS
 
 if TYPE_CHECKING:
     import socket
@@ -44,7 +46,6 @@ class CellPool:
     `KernelCellPool` is the alternative.
 
     Args:
-        clock: the node's clock.
         energy: the node's energy meter.
         settings: additional fields for every cell's configuration.
         fds: descriptors that every cell inherits.
@@ -291,22 +292,17 @@ def cell_configs(
     config: NodeConfig,
     model: EnergyModel,
     *,
-    epoch_ns: int,
     guests_max: int,
     slots_path: Path,
-    rent: tuple[int, int],
     idle_backoff: bool,
     core_file: Path | None,
 ) -> list[Message]:
     """Builds the initial configuration message for each worker process (cell).
 
     Args:
-        config: the node configuration.
         model: the energy model used for billing.
-        epoch_ns: the interval between reports.
         guests_max: the limit on concurrent guests per cell.
         slots_path: the shared-memory file of the meter slots.
-        rent: rent per second, as (per process, per MiB).
         idle_backoff: whether empty cells report less often.
         core_file: where to create the file that the cells share; None if no command will run.
     """
@@ -317,7 +313,7 @@ def cell_configs(
             "core": cpus[number] if cpus else None,
             "seed": list(auction_seed(config)),
             "deterministic": config.deterministic,
-            "epoch_ns": epoch_ns,
+            "epoch_ns": EPOCH_NS,
             "temperature_log2": config.temperature_log2,
             "reserve_ppm": config.reserve_ppm,
             "model": _rates(model, timed=config.metering == "timed"),
@@ -325,8 +321,8 @@ def cell_configs(
             "slice_quanta": config.slice_quanta,
             "guests_max": min(GUESTS_PER_CELL_MAX, guests_max),
             "slots_path": str(slots_path),
-            "rent_per_process": rent[0],
-            "rent_per_mib": rent[1],
+            "rent_per_process": RENT_PER_PROCESS,
+            "rent_per_mib": RENT_PER_MIB,
             "dozes": idle_backoff,
             "timed": config.metering == "timed",
             "slice_ns": config.slice_ns,

@@ -1,4 +1,10 @@
-"""Gathers the verdicts and the usage of a node's judged batches for `market.batch_weights`."""
+"""Gathers the verdicts and the usage of a node's judged batches for `market.batch_weights`.
+
+Batches in one *pool*, which is an account or the whole node, are *rivals* for a scarce resource. A
+batch that solves less for the same cost gets a lower *weight*, and so a smaller share. Its
+*standing* is that result as its status shows it. A node *holds* a batch if it stores the batch's
+progress; the jobs of another node's batch are *guests* here.
+"""
 
 from __future__ import annotations
 

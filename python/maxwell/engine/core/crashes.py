@@ -3,6 +3,10 @@
 A failed assertion and a test runner's report are rejections, and not crashes. One error cannot show
 who is to blame, because a judge that runs an answer may crash on a wrong one. So
 `batch.core.crash_checks` compares the errors of several tasks.
+
+An error's *kind* names its likely cause: `setup` (the program cannot run as it stands), `variable`
+(one is not set), `work` (a judge lacks a file that its job was to write), `outage` (of a provider),
+`answer` (typical of reading or running an answer) or any other `crash`.
 """
 
 from __future__ import annotations

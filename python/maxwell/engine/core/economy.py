@@ -3,6 +3,12 @@
 Methods return credit amounts, and the engine delivers those to the cells that hold the process
 balances. The ledger asserts that every transaction conserves credits. `Economy.check` also compares
 the ledger with each process's usage counters.
+
+- A process's *lease* is the credits that its account has put into its balance.
+- A *grant* is an account that another has funded. A *dollar-only payer* is an account or grant with
+  only a dollar limit, whose credits its funding account refills.
+- A *sponsor* pays rewards: for result lines, for predictions (*questions*), or for proofs.
+- Under a power cap, the *mint* issues new credits over time, which are the accounts' *income*.
 """
 
 from __future__ import annotations

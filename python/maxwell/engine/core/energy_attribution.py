@@ -63,7 +63,6 @@ class NodeEnergy:
 
     Args:
         model: the energy model used for billing.
-        clock: the node's clock.
         learns_idle: whether the idle power was measured and may be revised downward.
         by_hour: whether provenance covers recent hours instead of the whole run.
         read_cpu: returns CPU times; by default, those of this process and all its children.

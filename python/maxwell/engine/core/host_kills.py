@@ -54,7 +54,7 @@ def record_host_kill(entry: ProcessEntry) -> None:
 
 def is_killed_outright(entry: ProcessEntry, status: ExitStatus) -> bool:
     """Returns whether the command itself was the victim, so that it is not worth a judge."""
-    if not entry.launch.lacked_memory or entry.job.judged_exit is not None:
+    if not entry.launch.lacked_memory or entry.job.is_judge:
         return False
     return status.cause in _CONSEQUENCES and status.exit_code == _SIGKILL_CODE
 
@@ -71,6 +71,4 @@ def blamed_on_host(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
 
 def command_lacked_memory(entry: ProcessEntry) -> bool:
     """Returns whether the host has killed a process of a job before any judge started."""
-    if entry.job.judged_exit is None:
-        return entry.launch.lacked_memory
-    return entry.job.command_lacked_memory
+    return entry.job.command_lacked_memory if entry.job.is_judge else entry.launch.lacked_memory

@@ -33,7 +33,6 @@ class IdleJobs:
     """Moves jobs between the process table's `awake` and `idle` sets.
 
     Args:
-        processes: the process table.
         slots: the table's meter slots.
         has_timer: returns whether a job's driver must see it at every settlement.
     """

@@ -134,7 +134,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def for_judge(self, usage: JobUsage, continuation: Continuation) -> Job:
         """Returns the record for the judge of a job that has used `usage` in total."""
         job = replace(self, prior=usage, continuation=continuation, conversations=None)
-        if self.judged_exit is not None:  # An interrupted judge runs again.
+        if self.is_judge:  # An interrupted judge runs again.
             return job
         return replace(job, usage_before_judge=usage, command_conversations=self.conversations)
 
@@ -145,6 +145,16 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def is_paused_by_user(self) -> bool:
         return self.paused_by is not None
+
+    @property
+    def is_cluster_job(self) -> bool:
+        """Whether the cluster manages the job, and can restart it on another node."""
+        return bool(self.epoch)
+
+    @property
+    def is_judge(self) -> bool:
+        """Whether the process is the job's judge, and not its command."""
+        return self.judged_exit is not None
 
     @property
     def judged_exit(self) -> ExitStatus | None:

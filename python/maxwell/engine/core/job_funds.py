@@ -2,6 +2,10 @@
 
 `energy_max` is enforced when credits are added to a process's balance. The balance never exceeds
 what the job may still spend, so cells do not need to check the limit.
+
+A *refilled* job gets *top-ups* from its account, up to `energy_max` or else a default budget. Any
+other has fixed funds. *Rent* is the charge per second for a process and its memory. If the account
+is on another node, that node sets aside a *reservation*, which also limits the top-ups.
 """
 
 from __future__ import annotations
@@ -235,7 +239,7 @@ class JobFunds:
         if reserved_uj is None:
             return credits
         calls_uj = 0 if self._entry.calls is None else self._entry.calls.energy.account_paid
-        reserved_uj -= self._entry.job.carried_uj if self._entry.job.judged_exit else 0
+        reserved_uj -= self._entry.job.carried_uj if self._entry.job.is_judge else 0
         reserved_uj -= self._entry.sandboxes.bill().paid_credits
         left = reserved_uj - self.opening_credits - self.refilled_credits - calls_uj
         return min(credits, max(0, left))

@@ -78,12 +78,23 @@ class Journal:
         self.on_notice: Callable[[str], None] = lambda _: None
         self.on_warning: Callable[[str, str], None] = lambda _name, _text: None
         self._on_start = on_start
-        self._on_view = on_view
+        self.view_observers: list[Callable[[NodeView], None]] = [on_view] if on_view else []
         self._on_output = on_output
         self._on_compile = on_compile
         self._on_measure = on_measure
         self._logged_bytes: dict[tuple[str, str], int] = {}
         self._decoders: dict[tuple[str, str], IncrementalDecoder] = {}
+
+    def report_to(
+        self,
+        on_progress: Callable[[str], None] | None,
+        on_warning: Callable[[str, str], None] | None,
+        on_notice: Callable[[str], None] | None,
+    ) -> None:
+        """Sets those of the callbacks that are given."""
+        self.on_progress = on_progress or self.on_progress
+        self.on_warning = on_warning or self.on_warning
+        self.on_notice = on_notice or self.on_notice
 
     def start(self) -> None:
         """Creates the run's output files. Call once, before the first event.
@@ -182,9 +193,9 @@ class Journal:
         self.on_warning(process, text)
 
     def view(self, view: NodeView) -> None:
-        """Passes a metrics snapshot to the observer."""
-        if self._on_view is not None:
-            self._on_view(view)
+        """Passes a metrics snapshot to the observers."""
+        for observer in self.view_observers:
+            observer(view)
 
     def output(self, t_ns: int, process: str, stream: str, data: bytes) -> None:
         """Forwards process output to the observer and logs it."""

@@ -1,5 +1,9 @@
 """Turns the exit of a command or of its judge into the exit status of their job.
 
+A judge is a second process of the job, which reads the command's output (its *answer*) and accepts
+or rejects it. An `entry` is either process, as `entry.job.is_judge` tells. `entry.judge` is what
+the engine has collected about that process for the verdict.
+
 `apply_judge` handles every exit, with the rules of `maxwell.records.judge_rules`:
 
 1. It adds what the process's output and the machine tell about a failure.
@@ -7,7 +11,8 @@
 3. At that judge's exit, the command's status and the judge's combine into the job's.
 4. A failure that the host's lack of memory has caused is taken back.
 
-`judge_state` has the stages that this leads through, and `judging_of` reports the result.
+`judging_of` reports the result. A *setback* is a pause or a long wait for a core, which may explain
+a failure, so that a batch need not count it as a wrong answer.
 """
 
 from __future__ import annotations
@@ -51,7 +56,9 @@ def watch_errors(entry: ProcessEntry, stderr: bytes, *, is_function: bool) -> No
 
 def is_judged_next(entry: ProcessEntry, status: ExitStatus) -> bool:
     """Returns whether a judge will continue a job whose command has ended with `status`."""
-    if not entry.config.judge or entry.job.judged_exit is not None or entry.judge.answer_failure:
+    if not entry.config.judge or entry.job.is_judge:
+        return False
+    if entry.judge.answer_failure:  # Part of the answer is lost, so no judge may see it.
         return False
     return _decide(entry, status, is_node_stopping=False) == "judge"
 
@@ -59,16 +66,16 @@ def is_judged_next(entry: ProcessEntry, status: ExitStatus) -> bool:
 def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | None) -> ExitStatus:
     """Returns the exit status of a job or of its judge, and advances `entry.judge`.
 
-    `stopping` is `Engine.stopping`.
+    `stopping` is the status that a shutdown gives to processes; None while the node is running.
     """
     state = entry.judge
     if state.answer_failure and rules.needs_judge(status, is_judge=False):
-        state.advance("job_ended")
+        state.advance("job_ended")  # Part of the answer is lost, and this status says why.
         return state.answer_failure
     status = _explained(entry, status)
     if entry.config.judge:
         status = _judged_status(entry, status, stopping)
-    if state.is_next:
+    if state.stage == "awaits_judge":
         return status
     state.advance("job_ended")
     status = blamed_on_host(entry, status)
@@ -81,7 +88,7 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | 
 def judging_of(entry: ProcessEntry) -> Judging | None:
     """Returns `Process.judging`, or None unless the job's command has finished."""
     state = entry.judge
-    if state.stage == "void":
+    if state.stage == "void":  # The command lacked memory, so its work is discarded.
         return None
     if (command := entry.job.judged_exit) is not None:
         models = entry.job.command_usage.models
@@ -122,7 +129,7 @@ def _explained(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
         status = rules.raised_status(status, state.function_error)
     status = _with_setback(entry, _with_error(entry, status, state.errors))
     if state.errors and (status.cause, status.exit_code) == ("exited", 0):
-        status = with_missing_file(entry, status, state.errors)
+        status = _with_missing_file(entry, status, state.errors)
     return with_withheld_key(entry, status)
 
 
@@ -136,7 +143,7 @@ def _with_error(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitS
     redactor = Redactor(entry.config.env)
     text = redactor.output(output.decode(errors="replace"))
     start, answer = entry.judge.answer_start, None
-    if entry.job.judged_exit is not None:
+    if entry.job.is_judge:
         answer = redactor.output(start.decode(errors="replace"))
     env = dict(entry.config.env)
     keys = [env.get(variable_name(column), "") for column in entry.config.judge_only]
@@ -144,7 +151,7 @@ def _with_error(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitS
     error, kind = error_of(text, status.exit_code, answer, keys, is_cut=is_cut)
     if not error:
         return status
-    return with_missing_file(entry, replace(status, error=error, error_kind=kind), output)
+    return _with_missing_file(entry, replace(status, error=error, error_kind=kind), output)
 
 
 def _with_setback(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
@@ -169,7 +176,7 @@ def _judged_status(
     entry.judge.unjudged_exit = None  # A limit may have changed the status since it was set.
     if command is None or rules.is_ended_from_outside(status):
         return status
-    if entry.judge.loss:
+    if entry.judge.loss:  # The stored answer could not be read, so the judge never saw it.
         return ExitStatus("trapped", "restore_failed", entry.judge.loss)
     return _after_judge(entry, command, status)
 
@@ -208,7 +215,7 @@ def _needs_judge(entry: ProcessEntry, status: ExitStatus) -> bool:
         return False
     if is_killed_outright(entry, status):
         return False
-    return rules.needs_judge(status, is_judge=entry.job.judged_exit is not None)
+    return rules.needs_judge(status, is_judge=entry.job.is_judge)
 
 
 # The verdict.
@@ -233,6 +240,7 @@ def _after_judge(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) ->
         found = replace(found, had_setback=bool(judge.setback), reached_limit=limit)
     else:
         status = rules.judged_status(command, judge)
+    # A command that lacked a file or a variable keeps its own error, which explains the rejection.
     is_commands_failure = status is command or status.error_kind in ("file", "variable")
     if entry.is_batch_job and state.output is not None and not is_commands_failure:
         status = _with_judges_error(entry, status, state.output.end)
@@ -275,33 +283,49 @@ def _with_judges_error(entry: ProcessEntry, status: ExitStatus, output: bytes) -
     return rules.heeding_key_problem(status, judges_key_problem(entry, output))
 
 
-def with_missing_file(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitStatus:
-    """Changes the error of a command or judge whose `output` names a file that it lacks."""
-    job = entry.config
-    is_judge = entry.job.judged_exit is not None
-    may_lack_file = bool(status.error) if is_judge else job.confine
-    if not (job.judge and job.judge_folder and may_lack_file):
-        return status
-    from maxwell.runtimes.command.own_files.missing import lacks_work, missing_file, skipped_file
-    from maxwell.runtimes.command.own_files.ownership import Ownership
+# Missing files. Only a job with a `judge_folder` has its files divided between command and judge.
 
-    text = output.decode(errors="replace")
-    files = Ownership(job)
-    if is_judge and lacks_work(files, status.error or ""):
-        return replace(status, error_kind="work")
+
+def _with_missing_file(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitStatus:
+    """Changes the error of a command or judge whose `output` names a file that it lacks."""
+    if not (entry.config.judge and entry.config.judge_folder):
+        return status
+    explain = _with_judges_missing_file if entry.job.is_judge else _with_commands_missing_file
+    return explain(entry.config, status, output.decode(errors="replace"))
+
+
+def _with_commands_missing_file(job: ProcessConfig, status: ExitStatus, text: str) -> ExitStatus:
+    """Names a file that a command's sandbox lacks, unless it is hidden on purpose."""
     if not job.confine:
         return status
-    missing = missing_file(files, status.error or "", text, is_judge=is_judge)
-    if missing is None and not is_judge:
-        missing = skipped_file(files, text)
-    if missing is None:
+    from maxwell.runtimes.command.own_files.missing import missing_file, skipped_file
+    from maxwell.runtimes.command.own_files.ownership import Ownership
+
+    files = Ownership(job)
+    missing = missing_file(files, status.error or "", text, is_judge=False)
+    if (missing := missing or skipped_file(files, text)) is None:
         return status
     if missing.is_hidden:
-        return status if is_judge else replace(status, error_kind="hidden")
+        return replace(status, error_kind="hidden")
+    path = str(missing.path)
+    error = f"its sandbox lacks {shlex.quote(path)}; show it with --dir {shlex.quote(f'{path}:ro')}"
+    return replace(status, error=error, error_kind="file", missing_file=path)
+
+
+def _with_judges_missing_file(job: ProcessConfig, status: ExitStatus, text: str) -> ExitStatus:
+    """Blames the command for work that it has not written. Another missing file is no verdict."""
+    if not status.error:
+        return status
+    from maxwell.runtimes.command.own_files.missing import lacks_work, missing_file
+    from maxwell.runtimes.command.own_files.ownership import Ownership
+
+    files = Ownership(job)
+    if lacks_work(files, status.error):
+        return replace(status, error_kind="work")
+    missing = missing_file(files, status.error, text, is_judge=True) if job.confine else None
+    if missing is None or missing.is_hidden:
+        return status
     name = shlex.quote(str(missing.path))
-    if not is_judge:
-        error = f"its sandbox lacks {name}; show it with --dir {shlex.quote(f'{missing.path}:ro')}"
-        return replace(status, error=error, error_kind="file", missing_file=str(missing.path))
     error = f"its sandbox lacks {name}; name it in --judge, or show it to the job too with --dir"
     reason = "its judge gave no verdict"
     return replace(status, outcome="trapped", cause="judge_failed", reason=reason, error=error)

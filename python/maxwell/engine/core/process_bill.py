@@ -101,7 +101,7 @@ class ProcessBill:
         entry = self._entry
         more = entry.sandboxes.bill()
         usage = entry.job.prior.plus(self.local_uj + more.local_uj, more.models + self.models)
-        if entry.job.judged_exit is None:
+        if not entry.job.is_judge:
             return usage
         return usage.with_errors_of(entry.job.command_usage)
 

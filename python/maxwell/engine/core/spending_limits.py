@@ -1,4 +1,9 @@
-"""Decides when a spending limit stops a process."""
+"""Decides when a spending limit stops a process.
+
+A command is told to stop while it still has a *shutdown reserve*, a part of its limit that pays for
+its exit. A job that its account refills has a *default budget* unless it sets `energy_max`. A job
+with `on_broke = "pause"` pauses instead of ending, and pays rent from its *pause reserve*.
+"""
 
 from __future__ import annotations
 
@@ -196,14 +201,15 @@ def apply_limits(ledger: Ledger, entry: ProcessEntry, status: ExitStatus) -> Exi
         # A job that handled one oversized call may still have most of its limit.
         entry.limit_reached |= bool(status.exit_code) or calls.is_exhausted
     is_exhausted = calls is not None and calls.is_exhausted
-    if overrun:
+    # The first limit that explains the exit replaces its status.
+    if overrun:  # A call has cost more than a hard limit allowed.
         limit = overrun
     elif calls is not None and (loop := calls.refused_loop.final_status(status)):
         # A job with other conversations that has failed by itself keeps its restart policy.
         entry.limit_reached |= status.cause == "loop" or not calls.refused_loop.has_others
         limit = loop
     elif refusal and (status.exit_code or (is_exhausted and status.cause == refusal.status.cause)):
-        limit = refusal.status
+        limit = refusal.status  # It failed, or was stopped, after a call was refused for funds.
     elif entry.sandboxes.refusal and entry.config.batch_name and status.exit_code == NOT_SCORED:
         # A harness takes the refusal for an outage, but a repeat would spend the limit again.
         entry.limit_reached, limit = True, entry.sandboxes.refusal

@@ -29,7 +29,7 @@ def with_withheld_key(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
     is_explained = status.error_kind in ("variable", "setup", "file", "hidden")
     if not entry.is_batch_job or is_explained or status.cause not in _OWN_ENDS:
         return status
-    if entry.job.judged_exit is not None or (status.is_clean and not entry.config.judge):
+    if entry.job.is_judge or (status.is_clean and not entry.config.judge):
         return status
     if blocked := _blocked_call(entry):
         return replace(status, error=blocked, error_kind="variable")

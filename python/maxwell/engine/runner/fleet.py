@@ -76,21 +76,10 @@ def run_fleet(
         InternalError: an invariant failed.
     """
     _check_config_type(config)
+    journal = Journal(out, on_view, on_output, on_compile, on_measure, on_start)
+    journal.report_to(on_progress, on_warning, on_notice)
     return execute_fleet(
-        config,
-        out=out,
-        on_view=on_view,
-        on_output=on_output,
-        resolvers=resolvers,
-        until=until,
-        on_compile=on_compile,
-        on_measure=on_measure,
-        on_start=on_start,
-        on_trial=on_trial,
-        streams=streams,
-        on_progress=on_progress,
-        on_warning=on_warning,
-        on_notice=on_notice,
+        config, journal, resolvers=resolvers, until=until, on_trial=on_trial, streams=streams
     )
 
 
@@ -106,45 +95,29 @@ def _check_config_type(config: object) -> None:
 
 def execute_fleet(
     config: FleetConfig,
+    journal: Journal,
     *,
-    out: Path | None,
-    on_view: OnView | None,
-    on_output: OnOutput | None,
-    resolvers: Mapping[str, Resolver] | None = None,
+    resolvers: Mapping[str, Resolver] | None,
     started: Callable[[FleetRunner], None] | None = None,
     until: Callable[[NodeView], bool] | None = None,
-    on_compile: OnCompile | None = None,
-    on_measure: Callable[[], None] | None = None,
-    on_start: Callable[[], None] | None = None,
     on_trial: OnTrial | None = None,
     streams: GuestStreams | None = None,
-    on_progress: Callable[[str], None] | None = None,
-    on_warning: Callable[[str, str], None] | None = None,
-    on_notice: Callable[[str], None] | None = None,
 ) -> Report:
     """Implements `run_fleet`. `started` is called with the runner before any process starts."""
     config = priced_fleet(
         config,
         resolvers=resolvers,
-        on_compile=on_compile,
-        on_measure=on_measure,
+        on_compile=journal.compiling,
+        on_measure=journal.measuring,
         on_trial=on_trial,
     )
 
-    def show(view: NodeView) -> None:
-        if on_view is not None:
-            on_view(view)
+    def check_until(view: NodeView) -> None:
         if until is not None and until(view):
             node.end("the run reached its stop condition")
 
-    journal = Journal(out, show, on_output, on_compile, on_measure, on_start)
-    if on_progress is not None:
-        journal.on_progress = on_progress
-    if on_warning is not None:
-        journal.on_warning = on_warning
-    if on_notice is not None:
-        journal.on_notice = on_notice
-    enable_receipts(journal, out)
+    journal.view_observers.append(check_until)
+    enable_receipts(journal, journal.run_directory)
     try:
         node = FleetRunner(config, journal, resolvers=resolvers, streams=streams)
         if started is not None:
@@ -154,7 +127,7 @@ def execute_fleet(
     finally:
         journal.close()
     seal = None if journal.receipts is None else journal.receipts.write_summary
-    return Report(record, run_dir=out, seal=seal)
+    return Report(record, run_dir=journal.run_directory, seal=seal)
 
 
 def priced_fleet(
@@ -185,15 +158,8 @@ def priced_fleet(
         trial_resolvers: Mapping[str, Resolver],
         until: Callable[[NodeView], bool],
     ) -> RunRecord:
-        return execute_fleet(
-            fleet,
-            out=None,
-            on_view=None,
-            on_output=None,
-            resolvers=trial_resolvers,
-            until=until,
-            on_compile=on_compile,
-        ).record
+        journal = Journal(None, None, None, on_compile)
+        return execute_fleet(fleet, journal, resolvers=trial_resolvers, until=until).record
 
     model = energy_model(config.node, cells=config.node.cells, on_measure=on_measure)
     with TemporaryDirectory(prefix="maxwell-trial-") as directory:

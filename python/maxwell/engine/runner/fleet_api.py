@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 from maxwell.config import parse_fleet, parse_node, process_name
 from maxwell.config.table_reader import Source
+from maxwell.engine.core.journal import Journal
 from maxwell.engine.runner.fleet import OnOutput, OnView, execute_fleet
 from maxwell.errors import ConfigError
 
@@ -325,15 +326,11 @@ class Hypervisor:
                 from maxwell.records.run_directory import RunDirectory
 
                 run_dir = stack.enter_context(RunDirectory(self._out))
+            on_start = None if run_dir is None else run_dir.clear
+            journal = Journal(self._out, on_view, self._on_output, on_start=on_start)
             try:
                 self.report = execute_fleet(
-                    self.fleet(),
-                    out=self._out,
-                    on_view=on_view,
-                    on_output=self._on_output,
-                    resolvers=self._resolvers,
-                    started=self._started,
-                    on_start=None if run_dir is None else run_dir.clear,
+                    self.fleet(), journal, resolvers=self._resolvers, started=self._started
                 )
             finally:
                 self._running = None

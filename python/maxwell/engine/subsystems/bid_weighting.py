@@ -123,8 +123,6 @@ class BidWeighting(Subsystem):
     """Updates bid multipliers at each settlement and sends them to the cells.
 
     Args:
-        engine: the engine.
-        processes: the process table.
         reference: the bits per joule that give a multiplier of 1.
         logs_every_change: False logs a multiplier only when it crosses a power of two, which keeps
             a daemon's audit log small.

@@ -1,4 +1,11 @@
-"""Gives each of the rivals for the same CPU time its allowance, while that time is scarce."""
+"""Gives each of the rivals for the same CPU time its allowance, while that time is scarce.
+
+Rivals are either judged batches, weighed by their verdicts, or accounts and grants that have only a
+dollar limit, weighed by their bid multipliers. CPU time is scarce if the cores are full, or if the
+paying account's income cannot keep them busy. An *allowance* is the energy that a rival may still
+spend on it. A rival with less than the best weight `is_behind`, and an *outsider* is a job of no
+rival.
+"""
 
 from __future__ import annotations
 

@@ -125,7 +125,7 @@ class CpuShares(Subsystem):
         job = self._jobs[entry.pid] = _Job(entry, rivals)
         if entry.is_batch_job:
             self._batches[entry.config.batch_name] = rivals
-        if entry.job.judged_exit is None:
+        if not entry.job.is_judge:
             job.prepay(rivals[0].allowance.task_uj)
         return {}
 
@@ -236,7 +236,7 @@ class CpuShares(Subsystem):
 def is_protected(economy: Economy, entry: ProcessEntry) -> bool:
     """Returns whether slowing a job could change its verdict, or waste more than it saves."""
     config = entry.config
-    if config.deadline_ns is not None or entry.job.judged_exit is not None:
+    if config.deadline_ns is not None or entry.job.is_judge:
         return True
     capabilities = entry.capabilities
     if entry.is_stopping or capabilities.copies_files_back:  # These have time limits too.

@@ -2,6 +2,13 @@
 
 A queued job has no funds and no cards. Only the first one is examined, so a job that needs several
 cards cannot be overtaken, and the length of the queue costs nothing.
+
+A card's idle power must be known before its job starts. So while the first job waits, the free
+cards are *candidates*, which the monitor polls. The monitor counts watchers, so a card stays polled
+for as long as it is a candidate or has a job.
+
+`CardLocks` keeps other engines on this machine off the cards. An engine whose first job waits holds
+the next *turn* on them, so that the others cannot starve it.
 """
 
 from __future__ import annotations
@@ -49,7 +56,7 @@ class GpuAssignment(Subsystem):
         self._queue = OrderedDict[int, "ProcessEntry"]()
         self._holders: dict[int, ProcessEntry] = {}
         self._parked: dict[int, ProcessEntry] = {}
-        """A node's jobs that need more cards than `_inventory` can offer."""
+        """A node's jobs that need more cards than work. They rejoin the queue when that changes."""
         self._inventory: Inventory | None = None
         self._candidates: set[str] = set()
         """The free cards whose idle power and processes are being measured."""
@@ -136,7 +143,8 @@ class GpuAssignment(Subsystem):
             self.check(entry.config)
         except ConfigError:
             self.forget(entry)
-            if self._is_run or entry.job.epoch:
+            # Only a node's own job waits for a repair. A cluster's job can go to another node.
+            if self._is_run or entry.job.is_cluster_job:
                 raise
             self._parked[entry.number] = entry
             causes = self._causes(inventory) or f"this node has {len(inventory.usable)}"
@@ -150,33 +158,38 @@ class GpuAssignment(Subsystem):
             if is_cancelled():
                 raise ConfigError(f"cancelled while {entry.waits.for_gpus}")
             self._engine.clock.source.sleep(POLL_NS / NS_PER_S)
-        self._measure(())
+        self._set_candidates(())
 
     def _assign(self, entry: ProcessEntry, cards: dict[str, Card]) -> bool:
+        """Measures the free cards, locks enough of them and hands those over, or else says why."""
         count = entry.config.gpus
         free = [uuid for uuid in cards if not (uuid in self._locks or is_locked(uuid))]
-        self._measure(free if len(free) >= count else ())
-        ready = self._ready(free, count) if len(free) >= count else []
-        uuids = self._locks.acquire(
-            list(cards), ready, count, self._engine.clock.source.monotonic_ns()
-        )
-        if not uuids:
-            if len(ready) < count <= len(free):
-                entry.waits.for_gpus = (
-                    f"waiting for the idle power of {gpus_text(count)} to be measured"
-                )
-            else:
-                self._report_wait(entry, len(cards) - len(free), len(cards))
-            return False
+        has_enough = len(free) >= count
+        self._set_candidates(free if has_enough else ())
+        ready = self._ready(free, count) if has_enough else []
+        now_ns = self._engine.clock.source.monotonic_ns()
+        if uuids := self._locks.acquire(list(cards), ready, count, now_ns):
+            self._hand_over(entry, uuids, cards)
+            return True
+        if has_enough and len(ready) < count:
+            entry.waits.for_gpus = (
+                f"waiting for the idle power of {gpus_text(count)} to be measured"
+            )
+        else:
+            self._report_wait(entry, len(cards) - len(free), len(cards))
+        return False
+
+    def _hand_over(
+        self, entry: ProcessEntry, uuids: tuple[str, ...], cards: dict[str, Card]
+    ) -> None:
         for uuid in uuids:
-            self.monitor.watch(uuid)
-        self._measure(self._candidates - {*uuids})
+            self.monitor.watch(uuid)  # For the job, before the watch for the candidate ends.
+        self._set_candidates(self._candidates - {*uuids})
         self._holders[entry.number] = self._queue.pop(entry.number)
         entry.cards.uuids = uuids
         entry.cards.locks = self._locks.descriptors(uuids)
         entry.waits.for_gpus = ""
         entry.cards.minors = tuple(n for uuid in uuids if (n := cards[uuid].minor) is not None)
-        return True
 
     def _report_wait(self, entry: ProcessEntry, held: int, total: int) -> None:
         why = f"other jobs hold {held} of {total}"
@@ -189,13 +202,14 @@ class GpuAssignment(Subsystem):
 
     def _ready(self, free: list[str], count: int) -> list[str]:
         """Returns the measured cards. Those that other programs use are a last resort."""
+        # A card with a gap cannot be read, and NVIDIA's Multi-Process Service (MPS) shares a card.
         readings = [r for r in map(self.monitor.reading, free) if not (r.gap or r.mps)]
         unused = [reading for reading in readings if not reading.pids]
         shared = sorted((r for r in readings if r.pids), key=lambda r: r.power_mw or 0)
         chosen = unused + shared[: max(0, count - len(unused))]
         return [reading.uuid for reading in chosen if reading.idle_mw is not None]
 
-    def _measure(self, uuids: Iterable[str]) -> None:
+    def _set_candidates(self, uuids: Iterable[str]) -> None:
         before, self._candidates = self._candidates, set(uuids)
         for uuid in self._candidates - before:
             self.monitor.watch(uuid)
@@ -215,7 +229,7 @@ class GpuAssignment(Subsystem):
                 self._queue[number] = entry
                 self._queue.move_to_end(number, last=False)
         if self.first() is None:
-            self._measure(())  # Polling can keep a card awake.
+            self._set_candidates(())  # Polling can keep a card awake.
 
     def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
         """Releases a job's cards. Its supervisor keeps them locked while any process is left."""
@@ -235,8 +249,8 @@ class GpuAssignment(Subsystem):
                 self.monitor.unwatch(uuid)
             entry.cards.uuids = entry.cards.uuids if entry.placed else ()
             entry.cards.locks = ()
-        if not self._queue:
-            self._measure(())
+        if not self._queue:  # Nothing waits here, so other engines may go next.
+            self._set_candidates(())
             self._locks.end_turn(self._engine.clock.source.monotonic_ns())
 
     def close(self) -> None:

@@ -3,6 +3,10 @@
 A card cannot be paid for in advance, so each reading adds to the job's debt, which counts against
 its limits at once. A refilled job pays from its account first, because a card would empty its
 balance between two top-ups. The rest is withdrawn from the balance, or kept from the final refund.
+
+A job's *reserve* is what its cards can use at full power while it is being stopped. A *gap* is a
+time in which a card cannot be read, so that its energy is estimated. A job whose account's income
+can repay its debt is *throttled* (frozen) until then, and any other that runs out is *cut off*.
 """
 
 from __future__ import annotations
@@ -185,7 +189,6 @@ class GpuBilling(Subsystem):
     """Bills cards every epoch, and decides when their jobs must be frozen or killed.
 
     Args:
-        engine: the engine.
         monitor: watches the assigned cards.
         withdraw: debits a standalone command's balance and returns the amount; None with cells.
     """

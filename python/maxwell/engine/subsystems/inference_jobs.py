@@ -1,4 +1,15 @@
-"""Assigns paid inference tasks (orders), runs the prover and pays for verified results."""
+"""Assigns paid inference tasks (orders), runs the prover and pays for verified results.
+
+A guest prepays each of three calls, and gets back what the call has not used:
+
+- `order` assigns it an input for which a sponsor pays.
+- `infer` runs an ONNX model, in the stages `run` and, if the tier needs a proof, `prove`. It
+  returns the output with a *claim*, the node's signed statement of that inference.
+- `deliver` submits a result for payment. Its stage is `check` for a claim or a proof, or `audit`
+  for sums that the guest has computed itself.
+
+A *tier* is a method of verification. Each stage is one job of the prover, a subprocess.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import InferenceRequested
@@ -87,12 +99,10 @@ class InferenceSubsystem(Subsystem):
     """Handles guest calls that fetch an inference order, run a model or submit a result.
 
     Args:
-        engine: the engine.
         fleet: the validated configuration, including models.
         model: converts CPU time to energy.
         model_dir: a private directory for model files.
         environ: the prover's environment.
-        epoch_ns: the node's epoch length.
         secret: derives 32 bytes from the seed in deterministic mode; None uses random bytes.
         is_cancelled: returns whether the user has cancelled, to abort waiting for the prover.
 
@@ -110,7 +120,6 @@ class InferenceSubsystem(Subsystem):
         *,
         model_dir: Path,
         environ: Mapping[str, str],
-        epoch_ns: int,
         secret: Callable[[str], bytes] | None,
         is_cancelled: Callable[[], bool] = bool,
     ) -> None:
@@ -123,7 +132,6 @@ class InferenceSubsystem(Subsystem):
         self._ledger = engine.economy.ledger
         self._bill = InferenceBill(engine, model)
         self._journal = engine.journal
-        self._epoch_ns = epoch_ns
         self._entropy = entropy
         self._infer_count = 0
         memory_bytes = memory_bytes_max()
@@ -170,9 +178,7 @@ class InferenceSubsystem(Subsystem):
         self.terms = InferenceTerms(all_models, self._orders, model)
         for process in fleet.processes:
             self.terms.check_workload(process)
-        self.replies = ReplyOrders(
-            engine, self._orders, self._claim_signer, entropy=entropy, epoch_ns=epoch_ns
-        )
+        self.replies = ReplyOrders(engine, self._orders, self._claim_signer, entropy=entropy)
         self.prover = Prover(model_dir, list(self._by_digest), environ, memory_bytes=memory_bytes)
 
     @property
@@ -256,7 +262,7 @@ class InferenceSubsystem(Subsystem):
     def _issue_order(self, entry: ProcessEntry, event: InferenceRequested) -> None:
         reward = entry.config.rewards[event.number]
         expires_ns = self._orders.options_of(reward).expires_ns
-        epochs = -(-expires_ns // self._epoch_ns)
+        epochs = -(-expires_ns // EPOCH_NS)
         try:
             issued = self._orders.issue(
                 entry.pid,
@@ -270,7 +276,7 @@ class InferenceSubsystem(Subsystem):
             errno = (
                 _EDQUOT if unavailable.is_unpaid else _EPIPE if unavailable.is_final else _EAGAIN
             )
-            self._reject(entry, event, errno)
+            self._respond(entry, event, errno=errno)
             return
         self._journal.event(
             "order",
@@ -282,15 +288,15 @@ class InferenceSubsystem(Subsystem):
             tier=issued.tier.value,
             batch=issued.batch,
             price_credits=issued.price_credits,
-            expires_ns=self._engine.clock.elapsed_ns + epochs * self._epoch_ns,
+            expires_ns=self._engine.clock.elapsed_ns + epochs * EPOCH_NS,
         )
-        data = pack_order(issued, left_ns=epochs * self._epoch_ns)
+        data = pack_order(issued, left_ns=epochs * EPOCH_NS)
         self._respond(entry, event, data=data)
 
     def _infer(self, entry: ProcessEntry, event: InferenceRequested, slice_id: int) -> None:
         issued = self._orders.assigned_order(entry.pid)
         if event.number >= 0 and (issued is None or issued.number != event.number):
-            self._reject(entry, event, _ENOENT)
+            self._respond(entry, event, errno=_ENOENT)
             return
         if event.number < 0:
             issued = None
@@ -320,7 +326,8 @@ class InferenceSubsystem(Subsystem):
     def _deliver(self, entry: ProcessEntry, event: InferenceRequested, slice_id: int) -> None:
         issued = self._orders.assigned_order(entry.pid)
         if issued is None or issued.number != event.number:
-            self._reject_unknown_order(entry, event)
+            fee = self._bill.reject_unknown_order(entry, event)
+            self._respond(entry, event, errno=_ENOENT, fee=fee)
             return
         call = InferenceCall(
             entry=entry,
@@ -333,7 +340,7 @@ class InferenceSubsystem(Subsystem):
             issued=issued,
             stage="check",
         )
-        if not isinstance(issued.model, RunModel):
+        if not isinstance(issued.model, RunModel):  # The order is for a transformer's reply.
             try:
                 job = self.replies.verification_job(entry, issued, event.data)
             except ProofError as error:
@@ -382,7 +389,7 @@ class InferenceSubsystem(Subsystem):
             len(account_calls) > 0 and busy_ns + call.estimated_ns > ACCOUNT_PENDING_NS_MAX
         )
         if full or queued_bytes + len(call.event.data) > PENDING_BYTES_MAX:
-            self._reject(call.entry, call.event, _EAGAIN)
+            self._respond(call.entry, call.event, errno=_EAGAIN)
             return
         key = (call.entry.pid, call.event.id)
         self._pending[key] = call
@@ -442,7 +449,7 @@ class InferenceSubsystem(Subsystem):
         elif call.stage == "prove":
             del self._pending[key]
             self._complete_inference(call, result.proof)
-        elif not isinstance(call.model, RunModel):
+        elif not isinstance(call.model, RunModel):  # The proof of a transformer's reply is valid.
             del self._pending[key]
             paid, stake = self.replies.pay(call.entry, epoch=call.epoch, is_proved=True)
             self._settle_call(call, data=pack_paid(paid, b""), paid=paid + stake)
@@ -540,20 +547,10 @@ class InferenceSubsystem(Subsystem):
 
     # Responses and billing.
 
-    def _reject(self, entry: ProcessEntry, event: InferenceRequested, errno: int) -> None:
-        """Rejects a call free of charge."""
-        self._respond(entry, event, errno=errno)
-
     def _reject_malformed(self, call: InferenceCall, code: str, reason: str) -> None:
         """Rejects a malformed inference result before verification, and charges a fee."""
         call.fee_credits = self._bill.fee(call.event)
         self._fail(call, code, reason)
-
-    def _reject_unknown_order(self, entry: ProcessEntry, event: InferenceRequested) -> None:
-        """Rejects a result for an inference order that is not assigned to the process."""
-        self._respond(
-            entry, event, errno=_ENOENT, fee=self._bill.reject_unknown_order(entry, event)
-        )
 
     def _fail(self, call: InferenceCall, code: str, reason: str) -> None:
         entry, issued = call.entry, call.issued
@@ -597,6 +594,7 @@ class InferenceSubsystem(Subsystem):
         data: bytes = b"",
         fee: int = 0,
     ) -> None:
+        """Answers a call that the prover has not worked on. It costs only `fee`."""
         self._ledger.settle_inference(entry.pid, event.credits, burned=0, premium=fee)
         refund = event.credits - fee
         self._responses.append(

@@ -42,7 +42,6 @@ class JobListeners(Subsystem):
     """Binds published ports, passes them to each job's host process, and names exec sockets.
 
     Args:
-        engine: the engine.
         directory: a private directory for exec sockets; None if jobs have none.
 
     Attributes:

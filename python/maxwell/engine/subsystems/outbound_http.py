@@ -37,7 +37,6 @@ class OutboundSubsystem(Subsystem):
     """Sends and bills the node's outbound requests.
 
     Args:
-        engine: the engine.
         fleet: the validated configuration. No broker starts if no process can make requests.
         environ: the source of secret header values.
 

@@ -29,7 +29,6 @@ class PredictionSubsystem(Subsystem):
     """Pays for processes' predictions and logs their scores.
 
     Args:
-        engine: the engine.
         results: notifies processes when a sponsor runs out of funds.
         directory: a private directory from which the cells read the stream data.
     """

@@ -7,7 +7,7 @@ and the usage counters, never from the report.
 from __future__ import annotations
 
 import os
-from hashlib import sha256
+from hashlib import file_digest, sha256
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -341,11 +341,8 @@ def event_log_hash(directory: RunDirectory) -> bytes | None:
     """Returns the SHA-256 of the event log, or None if it is not a readable regular file."""
     if not directory.events.is_file():
         return None
-    digest = sha256()
     try:
         with directory.events.open("rb") as file:
-            while chunk := file.read(1 << 20):
-                digest.update(chunk)
+            return file_digest(file, "sha256").digest()
     except OSError:
         return None
-    return digest.digest()

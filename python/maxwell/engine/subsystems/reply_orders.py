@@ -11,6 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.engine.inference.prover_protocol import Job
 from maxwell.engine.inference.reply_requests import REPLY_PROOF_BYTES_MAX, pack_tokens
 from maxwell.engine.subsystems.guest_api.messages import ApiError
@@ -61,11 +62,9 @@ class ReplyOrders:
     """Tracks committed replies and their stakes.
 
     Args:
-        engine: the engine.
         orders: the order book, whose `on_requeue` this class sets.
         signer: signs claims.
         entropy: returns 32 bytes that no command can predict.
-        epoch_ns: the node's epoch length.
     """
 
     def __init__(
@@ -75,14 +74,12 @@ class ReplyOrders:
         signer: ClaimSigner,
         *,
         entropy: Callable[[str], bytes],
-        epoch_ns: int,
     ) -> None:
         self._engine = engine
         self._ledger = engine.economy.ledger
         self._orders = orders
         self._signer = signer
         self._entropy = entropy
-        self._epoch_ns = epoch_ns
         self._committed: dict[int, _Commitment] = {}
         orders.on_requeue = self._abandon
 
@@ -164,7 +161,7 @@ class ReplyOrders:
             "proof_required": is_required,
             "context": pending.claim.digest().hex(),
             "paid_credits": paid,
-            "expires_in_ns": (issued.order.expires_epoch - engine.epoch) * self._epoch_ns,
+            "expires_in_ns": (issued.order.expires_epoch - engine.epoch) * EPOCH_NS,
         }
 
     def _check_commit(

@@ -30,8 +30,6 @@ class StatsSampler(Subsystem):
     """Publishes the node's metrics each time spending is recorded in the ledger.
 
     Args:
-        engine: the engine.
-        processes: the process table.
         energy: the node's energy meter.
         reserve_ppm: the price to report before the first slice.
         duration_ns: the run's time limit, if any.

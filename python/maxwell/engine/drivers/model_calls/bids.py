@@ -90,7 +90,7 @@ class CallBids:
     def may_be_slowed(self) -> bool:
         """False for a judge, and if its funds, its sandboxes or its client may not last."""
         task = self._task
-        if task.job.judged_exit is not None or task.sandboxes.active:
+        if task.job.is_judge or task.sandboxes.active:
             return False
         return self.patience_ms_max != 0 and task.funds.can_afford_delay
 

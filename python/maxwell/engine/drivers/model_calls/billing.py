@@ -1,4 +1,13 @@
-"""Bills a command's model API calls, enforces its spending limits and logs each call."""
+"""Bills a command's model API calls, enforces its spending limits and logs each call.
+
+The gateway reports each *step* of a call to `on_step`: `reserved` and later `settled`, or else
+`refused`. `context.mode` is `command`, `fleet` or `node`. Other terms:
+
+- A sandbox's calls count against the limits of its *owner*, the job that is using it.
+- The *payer* is the account or grant. If a `home_account` is set, it is on another node.
+- A *hard* limit reserves each call's worst case. A *soft* one only stops new calls.
+- A *blocker* is a shared limit, or a provider's error, that has stopped a call.
+"""
 
 from __future__ import annotations
 
@@ -146,8 +155,13 @@ class ModelCalls(PurseOwner):
         self._is_closed = False
         self._is_transcript_full = False
 
+    @property
+    def _job(self) -> ProcessEntry:
+        """The command itself, or the job that owns it if it is a sandbox."""
+        return self._entry.owner or self._entry
+
     def _payer_limits(self) -> PayerLimits:
-        config = (self._entry.owner or self._entry).config
+        config = self._job.config
         if config.home_account:
             return RemoteLimits(is_limited=config.has_home_limit, is_soft=config.has_soft_limit)
         return LedgerLimits(self._context.ledger, config.account, config.batch_name)
@@ -229,7 +243,7 @@ class ModelCalls(PurseOwner):
 
     def on_owner_changed(self) -> None:
         """Moves a sandbox, which has no call in flight, to the limits of another job or of none."""
-        if (number := (self._entry.owner or self._entry).number) == self._job_number:
+        if (number := self._job.number) == self._job_number:
             return  # A judge continues its job.
         self._job_number, self._has_stale_queues = number, True
         self.gateway.set_owner_keys(())
@@ -283,8 +297,7 @@ class ModelCalls(PurseOwner):
 
     def wants_transcript(self) -> bool:
         """Returns whether the job has `transcripts`, and room for more."""
-        job = self._entry.owner or self._entry
-        return job.config.has_transcripts and not self._is_transcript_full
+        return self._job.config.has_transcripts and not self._is_transcript_full
 
     def on_transcript(self, record: bytes | None) -> None:
         """Appends a record to the transcript of the job whose bill has the call."""
@@ -292,9 +305,9 @@ class ModelCalls(PurseOwner):
             return
         from maxwell.records.transcript_format import Entry
 
-        job = self._entry.owner or self._entry
+        job = self._job
         sandbox = unqualified_name(self._entry.name) if self._entry.owner else ""
-        is_judge = job.job.judged_exit is not None
+        is_judge = job.job.is_judge
         entry = None if record is None else Entry(job.number, is_judge, sandbox, record)
         if (outcome := self._context.journal.transcript(job, entry)) != "written":
             self._is_transcript_full = outcome == "full"
@@ -302,8 +315,7 @@ class ModelCalls(PurseOwner):
 
     def requires_bounds(self) -> bool:
         """Returns whether a daily limit applies, or a soft job's sandbox has passed to another."""
-        job = self._entry.owner or self._entry
-        is_hardened = self._entry.config.has_soft_limit and not job.config.has_soft_limit
+        is_hardened = self._entry.config.has_soft_limit and not self._job.config.has_soft_limit
         return is_hardened or self.dollars.has_daily_limit
 
     def excess_microusd(self, call: CallRecord) -> int:
@@ -549,7 +561,7 @@ class ModelCalls(PurseOwner):
         )
         if (owner := entry.owner) is not None:
             event = msgspec.structs.replace(event, owner=owner.name, owner_number=owner.number)
-        if (owner or entry).job.judged_exit is not None:
+        if (owner or entry).job.is_judge:
             event = msgspec.structs.replace(event, is_judge=True)
         self._context.journal.model_call(self._context.now_ns, event)
         if step.step not in {"reserved", "refused"}:
@@ -583,7 +595,7 @@ class ModelCalls(PurseOwner):
     def _mark_unconfirmed(self, step: CallStep) -> None:
         """Tells the grants above the job that they have paid an assumed amount."""
         credits = (step.amount - step.overrun).energy_uj if self.energy.is_paid else 0
-        account = (self._entry.owner or self._entry).config.account
+        account = self._job.config.account
         assumed = Amount(credits, step.amount.cost_microusd)
         self._context.ledger.grants.add_unconfirmed(account, assumed)
 
@@ -632,12 +644,11 @@ class ModelCalls(PurseOwner):
 
     def _caps_energy(self) -> bool:
         """Returns whether `energy_max` or a grant limits the energy of calls."""
-        job = self._entry.owner or self._entry
-        return self._has_energy_grant or job.config.energy_max_uj is not None
+        return self._has_energy_grant or self._job.config.energy_max_uj is not None
 
     def _may_soften(self) -> bool:
         """Returns whether the job would be accepted with `--soft-limit`."""
-        return may_soften(self._context.ledger, (self._entry.owner or self._entry).config)
+        return may_soften(self._context.ledger, self._job.config)
 
     def _has_limit(self) -> bool:
         """Returns whether a limit or a budget applies to the calls of the whole job."""
@@ -665,7 +676,7 @@ class ModelCalls(PurseOwner):
 
     def _daily_terms(self) -> tuple[int, int | None]:
         """Returns the day, and the account's daily limit."""
-        config, ledger = (self._entry.owner or self._entry).config, self._context.ledger
+        config, ledger = self._job.config, self._context.ledger
         day = int(ledger.daily_limits.clock()) // DAY_S
         if self._payer is not None:
             return day, self._payer.daily_microusd
@@ -743,4 +754,4 @@ def _has_whole_bill(entry: ProcessEntry) -> bool:
     """Returns False before a job's judge, and for the judge of a kept attempt."""
     if not entry.config.judge:
         return True
-    return entry.job.judged_exit is not None and entry.job.kept is None
+    return entry.job.is_judge and entry.job.kept is None

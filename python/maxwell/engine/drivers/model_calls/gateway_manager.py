@@ -53,7 +53,6 @@ class GatewayManager(Subsystem):
     """Polls the gateway process, and adds and removes its commands.
 
     Args:
-        engine: the engine.
         process: the gateway process, which this object closes.
         processes: returns the engine's jobs.
         has_budget: whether the energy budget is fixed, in which case call energy is charged.
@@ -121,6 +120,10 @@ class GatewayManager(Subsystem):
     def start(self, entry: ProcessEntry, environ: Mapping[str, str]) -> dict[str, str]:
         """Adds a command to the gateway if it needs one, and returns its environment.
 
+        The gateway replaces the real keys of the providers that it routes. Under a dollar limit,
+        other keys are *withheld*, because their calls could not be counted. Those in `kept` pass
+        unchanged.
+
         Raises:
             ConfigError: the command has a limit that could not be enforced.
         """
@@ -133,13 +136,14 @@ class GatewayManager(Subsystem):
             entry.launch.withheld_keys = join_names(withholding.names)
             entry.launch.reads_unusual_key = withholding.reads_unusual_key
         blocks_calls = withholding is not None and withholding.needs_gateway
-        if not (needs_gateway(entry.config, routed) or self.transformers_of(entry) or blocks_calls):
+        directories = self.transformers_of(entry)
+        if not (needs_gateway(entry.config, routed) or directories or blocks_calls):
             return dict(environ)
 
         from maxwell.engine.drivers.model_calls.billing import open_calls
 
         transformers: list[ServedTransformer] = []
-        if directories := self.transformers_of(entry):
+        if directories:
             from maxwell.engine.drivers.model_calls import served_transformers as served
 
             cells, cores = self.engine.config.cells, self._standalone_cores or entry.config.cores

@@ -2,6 +2,9 @@
 
 A key's process runs nothing. It has no cell and no balance, so it pays no rent, and its account
 pays for its calls and their premiums directly. It ends when it has been idle for long.
+
+A key ends in two other ways. It *retires* when another node takes over its account: its sent calls
+finish first. At a shutdown it is *delivering* until its clients have read their replies.
 """
 
 from __future__ import annotations

@@ -53,14 +53,14 @@ def refused_call(
     energy: Room,
     cost: Room,
     mode: Mode,
-    daily: str,
+    shared_limit: str,
     *,
     advised: dict[str, int],
 ) -> RefusedCall:
     """Explains a refused model call, given the energy and dollars that were available.
 
-    `daily` describes the daily limit or the batch's total if the call exceeds it. `advised` holds
-    the limits that the job's earlier refusals needed, and is raised to cover this one too.
+    `shared_limit` names the daily limit or the batch's total if the call exceeds it. `advised`
+    holds the limits that the job's earlier refusals needed, and is raised to cover this one too.
     """
     config, needed = entry.config, step.amount
     texts = [refusal_text(step)]
@@ -71,6 +71,7 @@ def refused_call(
         more_uj = (missing_uj + entry.bill.local_uj) * SHUTDOWN_DIVISOR // (SHUTDOWN_DIVISOR - 1)
         return _round_up(base_uj + more_uj + 1)
 
+    # Energy that the payer lacks. Only some modes have an option that raises it.
     # If `energy_max` capped the initial balance, raising that limit also raises the balance, up to
     # the configured funds.
     clipped_uj = 0 if mode != "command" else config.funds_uj - entry.funds.full_credits
@@ -89,27 +90,30 @@ def refused_call(
         remedy = f"raise its funds or the {mode}'s budget"
         more = format_energy(raised(0, missing), exact=True)
         texts.append(f"account {config.account!r} needs {more} more ({remedy})")
+    # The job's own limits, and then the dollars of its grant.
     if missing := _missing(needed.energy_uj, energy.limit):
         options["energy_max"] = raised(config.energy_max_uj or 0, missing)
     lacks_energy = missing or _missing(needed.energy_uj, energy.payer)
-    is_total = daily and config.spend_max_microusd == config.total_spend_max_microusd is not None
+    is_total = (
+        shared_limit and config.spend_max_microusd == config.total_spend_max_microusd is not None
+    )
     if (missing := _missing(needed.cost_microusd, cost.limit)) and not is_total:
         options["spend_max"] = _round_up((config.spend_max_microusd or 0) + missing)
-    elif not daily and (missing := _missing(needed.cost_microusd, cost.payer)):
+    elif not shared_limit and (missing := _missing(needed.cost_microusd, cost.payer)):
         more = format_cost(_round_up(missing), exact=True)
         remedy = "the operator can run `maxwell grant limit`"
         if config.is_key:  # A `spend_limit` block makes its own grant, which ends with it.
             remedy = f"raise the limit in `spend_limit()`, or if you were given a grant, {remedy}"
         texts.append(f"its grant needs {more} more ({remedy})")
-    if daily:
-        texts.append(daily)
+    if shared_limit:
+        texts.append(shared_limit)
     elif lacks_energy and not missing and (forecast := _energy_forecast(entry, needed.energy_uj)):
         texts.append(forecast)
     # A daily limit resets, so it does not prevent restarts.
-    lifetime_room = cost.limit if daily else cost.usable
+    lifetime_room = cost.limit if shared_limit else cost.usable
     is_final = "energy_max" in options or bool(_missing(needed.cost_microusd, lifetime_room))
     cause: Cause = "budget_exhausted"
-    if "spend_max" in options or daily:
+    if "spend_max" in options or shared_limit:
         cause = "spend_max"
     elif "energy_max" in options:
         cause = "energy_max"

@@ -4,6 +4,10 @@
 each report replaces what the previous answer had approved. Jobs that stay within their leases
 report together, every `REPORT_INTERVAL_S`, with a mere `Renewal` if they have spent nothing since.
 The others report each change at once.
+
+A *lease* is an amount that the payer lets a job spend without asking. A call beyond it waits until
+a report has carried its *ask* and the answer has approved it. A *share* is the job's part of what
+the payer has set aside for this node.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ def replay_of(journal: Journal, entry: ProcessEntry, environ: Mapping[str, str])
     return Replay(
         recordings=() if entry.config.sandbox else journal.recordings(entry),
         directories=_directories(entry.config, environ),
-        is_judge=entry.job.judged_exit is not None,
+        is_judge=entry.job.is_judge,
         is_offline=(entry.owner or entry).config.is_offline,
     )
 

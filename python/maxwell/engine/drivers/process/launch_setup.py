@@ -201,7 +201,7 @@ def _with_own_files(
     from maxwell.runtimes.command.own_files.ownership import Ownership
     from maxwell.runtimes.command.own_files.views import command_view, judge_view
 
-    files, is_judge = Ownership(entry.config), entry.job.judged_exit is not None
+    files, is_judge = Ownership(entry.config), entry.job.is_judge
     argv, variables = project_command(files, argv, is_judge=is_judge)
     if entry.config.attempts_folder:
         link_project_files(files, argv, is_judge=is_judge)

@@ -2,6 +2,10 @@
 
 A VM's runner and monitor are an ordinary process tree, so the process driver schedules, bills and
 kills them. This driver adds slow preparation in background threads, and suspension to disk.
+
+A *checkpoint* is a suspended VM's state on disk. A *hold* keeps a VM there for a move to another
+node, or for a shutdown. A VM works on a copy of its directory, so one that is stopped first needs
+time to copy its files back.
 """
 
 from __future__ import annotations
@@ -333,7 +337,7 @@ class VmDriver(ProcessDriver):
     def _start_time_limit(self, tree: CommandTree) -> Message:
         entry = tree.entry
         left_ns = entry.time_limit_ns
-        earlier = entry.job.earlier_usage if entry.job.judged_exit is None else None
+        earlier = None if entry.job.is_judge else entry.job.earlier_usage
         if left_ns is not None and earlier is not None:
             left_ns = max(0, left_ns - (earlier.died_ns - earlier.born_ns))
         if entry.is_batch_job:

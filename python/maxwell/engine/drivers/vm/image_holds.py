@@ -107,7 +107,7 @@ class ImageHolds:
                 warning = f"{entry.name} could not get its image: {problem}; {error.hint}"
             entry.warnings.append(warning)
         status = start_failure(error)
-        if entry.job.judged_exit is not None:  # Its batch must not take the judge for broken.
+        if entry.job.is_judge:  # Its batch must not take the judge for broken.
             status = replace(status, exit_code=NOT_SCORED)
         self._engine.end(entry, status, self._engine.clock.elapsed_ns)
 

@@ -26,7 +26,6 @@ class VmResults:
     """Owns the disk directory of one attempt of a VM.
 
     Args:
-        engine: the engine.
         entry: the VM.
         cwd: its working directory on the host.
         record_prefix: identifies the daemon's boot, if there is a daemon.
@@ -55,7 +54,7 @@ class VmResults:
             upload=config.directory_id,
             group=group,
             group_bytes_max=tenant_disk_bytes(engine.config) if config.is_tenant else None,
-            is_cluster_job=bool(entry.job.epoch),
+            is_cluster_job=entry.job.is_cluster_job,
         )
         self._engine = engine
         self._entry = entry
@@ -80,7 +79,7 @@ class VmResults:
         else:
             missing = "any changes that were not copied before its pause"
             text = f"{_MISSING} ({missing}): ended before it resumed ({status.reason}); {remedy}"
-        may_restart = bool(entry.job.epoch) or entry.config.restart != "never"
+        may_restart = entry.job.is_cluster_job or entry.config.restart != "never"
         if not is_standalone or status.outcome == "lost":
             self._engine.warn(f"{entry.name}: {text}")  # A summary or a restart hides the reason.
         if status.outcome == "lost" or (may_restart and status.cause in RESCHEDULED):

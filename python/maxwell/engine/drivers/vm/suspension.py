@@ -4,6 +4,10 @@ A VM is suspended while it is broke (`on_broke = "pause"`), while its user or a 
 paused it, or while the daemon holds it for a move or a restart. The runner does the work and is
 frozen with its job, so this module also sets the job's pause reserve, its allowed overrun and its
 bid. Running the work outside the auction would need a second way to thaw and bill a process tree.
+
+A cell freezes a job whose balance has fallen to its *pause reserve*, which is kept for rent. Here
+that also covers the *snapshot*, the writing of the VM to disk. An *overrun* is energy that the VM
+may use without paying, so that a snapshot or the copying back of its files can finish.
 """
 
 from __future__ import annotations
@@ -73,7 +77,6 @@ class Suspension:
     """Moves one VM between memory and disk.
 
     Args:
-        engine: the engine.
         entry: the VM. If it has a checkpoint, its runner begins by restoring it.
         monitor: the VM's state machine.
         supervisor: passes requests to the runner.

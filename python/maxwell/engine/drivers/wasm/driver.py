@@ -31,7 +31,6 @@ class WasmDriver(Driver):
     """Runs WebAssembly modules in the per-core worker processes (cells).
 
     Args:
-        engine: the engine.
         fleet: the node configuration and the initial processes.
         workdir: holds compiled code and, in deterministic mode, copies of writable directories.
         compiler_type: validates and compiles the modules.

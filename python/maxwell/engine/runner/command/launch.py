@@ -138,12 +138,7 @@ def run_command(
 
             fleet = with_models(fleet, command.models, on_progress)
         journal = Journal(command.out, None, None, on_start=on_start)
-        if on_progress is not None:
-            journal.on_progress = on_progress
-        if on_warning is not None:
-            journal.on_warning = on_warning
-        if on_notice is not None:
-            journal.on_notice = on_notice
+        journal.report_to(on_progress, on_warning, on_notice)
         enable_receipts(journal, command.out)
         stack.callback(journal.close)
         confinement = _confinement(command) if spec.confine else None

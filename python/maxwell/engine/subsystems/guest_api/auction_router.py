@@ -27,7 +27,6 @@ class AuctionRouter(Router):
     """Adds bids, rewards and inference to the requests that `Router` supports.
 
     Args:
-        engine: the engine.
         reserve_ppm: the node's configured minimum bid.
         predictions: pays for predictions.
         inferences: runs models.

@@ -22,7 +22,6 @@ class GuestBids:
     `entry.config` keeps the owner's bid, which applies again after a restart.
 
     Args:
-        engine: the engine.
         reserve_ppm: the node's configured minimum bid.
         minimum_ppm: returns the current minimum bid, which thermal control may have raised.
     """

@@ -72,7 +72,7 @@ def launcher_profile_of(
         if directory == own or any(_exists_within(path, own) for path in paths):
             return "each task has its own project"
     return LauncherProfile(
-        is_judge=entry.job.judged_exit is not None,
+        is_judge=entry.job.is_judge,
         argv=command.probe,
         variables=frozenset(item for item in command.environ.items() if item[0] not in withheld),
         directory=directory,

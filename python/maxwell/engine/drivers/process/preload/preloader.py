@@ -3,6 +3,9 @@
 The first job is forked before anything is imported, and reports its imports as it goes. The others
 wait until it has called a model, has exited or has stopped importing. Later jobs report any further
 imports. No job is forked while the shared process imports.
+
+A *shared process* is a Python process that imports libraries once, and forks each job. A *profile*
+is what jobs must have in common to share one, such as their interpreter and environment.
 """
 
 from __future__ import annotations

@@ -54,7 +54,7 @@ def profile_of(entry: ProcessEntry, command: PythonCommand, cwd: str, cores: int
         return "each task has its own interpreter"
     withheld = withheld_variables(command.environ, varying)
     return Profile(
-        is_judge=entry.job.judged_exit is not None,
+        is_judge=entry.job.is_judge,
         argv=(command.interpreter, *command.options),
         variables=frozenset(item for item in command.environ.items() if item[0] not in withheld),
         withheld=withheld,

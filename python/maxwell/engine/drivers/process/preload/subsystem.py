@@ -7,6 +7,10 @@ and the batch's totals.
 
 The CPU time of shared processes belongs in `ProcessDriver.cpu_ns`. Charges that are added after the
 batch's last exit on this node are never collected, so sample the processes before each `collect`.
+
+A shared process imports libraries once, and forks the jobs of one *profile*: those with the same
+interpreter and environment. A *launcher*, such as `uv run`, is first run once to learn which Python
+it starts. A job that cannot be forked gets an *ordinary* start.
 """
 
 from __future__ import annotations
@@ -139,7 +143,7 @@ class _Job(NamedTuple):
         return self._replace(launch=self.launch._replace(is_delayed=True))
 
     def start_ordinarily(self, reason: str) -> None:
-        is_judge = self.entry.job.judged_exit is not None
+        is_judge = self.entry.job.is_judge
         if reason not in NOT_PYTHON or _is_meant_to_fork(self.entry.config, is_judge=is_judge):
             self.batch.warn(ordinary_start_warning(reason, is_judge=is_judge))
         self.start(self.launch)
@@ -149,7 +153,6 @@ class PreloadSubsystem(Subsystem):
     """Starts the jobs that may share imports for the process driver, which must be polled first.
 
     Args:
-        engine: the engine.
         forks: the driver's fork server.
         directory: a private directory for sockets.
 
