@@ -7,7 +7,7 @@ aiohttp belongs in `transport_aio`. Imports are lazy because the CLI loads the d
 from __future__ import annotations
 
 import warnings
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -284,8 +284,7 @@ class AsyncNode:
         async with self.opened("PUT", requests.upload_path(digest), body, length=content.size):
             pass
 
-    @asynccontextmanager
-    async def opened(
+    def opened(
         self,
         method: str,
         path: str,
@@ -293,12 +292,11 @@ class AsyncNode:
         *,
         length: int | None = None,
         silence_max_s: float | None = None,
-    ) -> AsyncGenerator[ClientResponse]:
+    ) -> AbstractAsyncContextManager[ClientResponse]:
         """Sends a request and yields the streaming response."""
-        async with self._transport.opened(
+        return self._transport.opened(
             method, path, body, length=length, silence_max_s=silence_max_s
-        ) as response:
-            yield response
+        )
 
     async def chunks(self, path: str) -> AsyncGenerator[bytes]:
         """Yields the response to a GET request as it arrives."""
@@ -455,9 +453,9 @@ class AsyncProcess(Handle):
             follow: whether to wait for further calls until the job exits.
             on_gap: receives a message wherever calls are no longer retained or their node is down.
         """
-        from maxwell.client.call_decoder import CallDecoder
+        from maxwell.client.call_decoder import call_decoder
 
-        decoder = CallDecoder(on_gap)
+        decoder = call_decoder(on_gap)
         async for data in self._node.chunks(requests.calls_path(self.name, follow=follow)):
             for call in decoder.feed(data):
                 yield call
@@ -470,9 +468,9 @@ class AsyncProcess(Handle):
         Args:
             on_gap: receives a message wherever some were not recorded or are no longer retained.
         """
-        from maxwell.client.call_decoder import ExchangeDecoder
+        from maxwell.client.call_decoder import exchange_decoder
 
-        decoder = ExchangeDecoder(on_gap)
+        decoder = exchange_decoder(on_gap)
         async for data in self._node.chunks(requests.process_path(self.name, "/transcript")):
             for exchange in decoder.feed(data):
                 yield exchange
@@ -583,20 +581,16 @@ class AsyncProcess(Handle):
         Returns:
             The command's `exit_code`, `stdout`, `stderr` and `timed_out`.
         """
-        from maxwell.client.exec_aio import run
+        from maxwell.client.exec_aio import collect
+        from maxwell.client.exec_protocol import require_success
 
-        return await run(
-            self._node,
-            self.name,
-            command,
-            input=input,
-            env=env,
-            cwd=cwd,
-            user=user,
-            timeout=timeout,
-            check=check,
-            bytes_max=bytes_max,
-        )
+        async with self.exec_stream(
+            command, stdin=bool(input), env=env, cwd=cwd, user=user, timeout=timeout
+        ) as running:
+            result = await collect(running, input, bytes_max)
+        if check:
+            require_success(command, result)
+        return result
 
     def exec_stream(
         self,

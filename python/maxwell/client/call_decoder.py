@@ -12,26 +12,25 @@ from maxwell.records.transcript import Exchange
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-_decoder: Final[msgspec.json.Decoder[ModelCall | CallGap]] = msgspec.json.Decoder(
-    ModelCall | CallGap
-)
-_exchange_decoder: Final[msgspec.json.Decoder[Exchange | CallGap]] = msgspec.json.Decoder(
-    Exchange | CallGap
-)
+_decode_call: Final = msgspec.json.Decoder(ModelCall | CallGap).decode
+_decode_exchange: Final = msgspec.json.Decoder(Exchange | CallGap).decode
 
 
-class ExchangeDecoder:
-    """Decodes JSON lines into exchanges, and passes the reason for each gap to `on_gap`."""
+class RecordDecoder[T]:
+    """Decodes JSON lines into records, and passes the reason for each gap to `on_gap`."""
 
-    def __init__(self, on_gap: Callable[[str], object]) -> None:
+    def __init__(
+        self, decode: Callable[[bytearray], T | CallGap], on_gap: Callable[[str], object]
+    ) -> None:
+        self._decode = decode
         self._on_gap = on_gap
         self._partial = bytearray()
 
-    def feed(self, data: bytes) -> Iterator[Exchange]:
-        """Yields the exchanges that `data` completes. A line can have many megabytes."""
+    def feed(self, data: bytes) -> Iterator[T]:
+        """Yields the records that `data` completes. A line can have many megabytes."""
         *endings, rest = data.split(b"\n")
         for ending in endings:
-            item = _exchange_decoder.decode(self._partial + ending)
+            item = self._decode(self._partial + ending)
             self._partial.clear()
             if isinstance(item, CallGap):
                 self._on_gap(item.reason)
@@ -40,18 +39,11 @@ class ExchangeDecoder:
         self._partial += rest
 
 
-class CallDecoder:
-    """Decodes JSON lines into calls, and passes a message about each gap to `on_gap`."""
+def call_decoder(on_gap: Callable[[str], object]) -> RecordDecoder[ModelCall]:
+    return RecordDecoder[ModelCall](
+        _decode_call, lambda reason: on_gap(f"some model calls may be missing: {reason}")
+    )
 
-    def __init__(self, on_gap: Callable[[str], object]) -> None:
-        self._on_gap = on_gap
-        self._partial = b""
 
-    def feed(self, data: bytes) -> Iterator[ModelCall]:
-        """Yields the calls that `data` completes."""
-        *lines, self._partial = (self._partial + data).split(b"\n")
-        for item in map(_decoder.decode, lines):
-            if isinstance(item, CallGap):
-                self._on_gap(f"some model calls may be missing: {item.reason}")
-            else:
-                yield item
+def exchange_decoder(on_gap: Callable[[str], object]) -> RecordDecoder[Exchange]:
+    return RecordDecoder[Exchange](_decode_exchange, on_gap)

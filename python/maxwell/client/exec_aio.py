@@ -144,27 +144,13 @@ async def detach(
         return await running._wait_for_pid(command)  # pyright: ignore[reportPrivateUsage]
 
 
-async def run(
-    node: AsyncNode,
-    name: str,
-    command: str | Sequence[str],
-    *,
-    input: bytes | str | None = None,  # noqa: A002
-    check: bool = False,
-    bytes_max: int,
-    **options: Unpack[ExecOptions],
-) -> ExecResult:
-    """Runs a command to its end and collects its output."""
+async def collect(running: AsyncExec, data: bytes | str | None, bytes_max: int) -> ExecResult:
+    """Sends any input to a command, and collects its output until it exits."""
     output = exec_protocol.ExecOutput(bytes_max)
-    async with stream(node, name, command, stdin=bool(input), **options) as running:
-        write = partial(running.feed, [input]) if input else None
-        await read_while_writing(partial(_read_all, running, output), write)
-    result = output.result(running.exit_code, timed_out=running.timed_out)
-    if check:
-        exec_protocol.require_success(command, result)
-    return result
 
+    async def read() -> None:
+        async for part in running:
+            output.add(*part)
 
-async def _read_all(running: AsyncExec, output: exec_protocol.ExecOutput) -> None:
-    async for part in running:
-        output.add(*part)
+    await read_while_writing(read, partial(running.feed, [data]) if data else None)
+    return output.result(running.exit_code, timed_out=running.timed_out)

@@ -136,27 +136,13 @@ def detach(
         return running._wait_for_pid(command)  # pyright: ignore[reportPrivateUsage]
 
 
-def run(
-    node: SyncNode,
-    name: str,
-    command: str | Sequence[str],
-    *,
-    input: bytes | str | None = None,  # noqa: A002
-    check: bool = False,
-    bytes_max: int,
-    **options: Unpack[ExecOptions],
-) -> ExecResult:
-    """Runs a command to its end and collects its output."""
+def collect(running: SyncExec, data: bytes | str | None, bytes_max: int) -> ExecResult:
+    """Sends any input to a command, and collects its output until it exits."""
     output = exec_protocol.ExecOutput(bytes_max)
-    with stream(node, name, command, stdin=bool(input), **options) as running:
-        write = partial(running.feed, [input]) if input else None
-        read_while_writing(partial(_read_all, running, output), write)
-    result = output.result(running.exit_code, timed_out=running.timed_out)
-    if check:
-        exec_protocol.require_success(command, result)
-    return result
 
+    def read() -> None:
+        for part in running:
+            output.add(*part)
 
-def _read_all(running: SyncExec, output: exec_protocol.ExecOutput) -> None:
-    for part in running:
-        output.add(*part)
+    read_while_writing(read, partial(running.feed, [data]) if data else None)
+    return output.result(running.exit_code, timed_out=running.timed_out)

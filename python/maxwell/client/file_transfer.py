@@ -1,4 +1,7 @@
-"""Moves an archive to or from a running job, with the synchronous or the asyncio client."""
+"""Moves an archive to or from a running job, with the synchronous or the asyncio client.
+
+Omitted files are reported even without a handler for warnings, because the caller asked for them.
+"""
 
 from __future__ import annotations
 
@@ -83,7 +86,7 @@ class Upload:
         if self._read_error is not None:
             with local_errors(self._what):
                 raise self._read_error
-        _warn(node, self._warnings())
+        always_warn(node.on_warning, self._warnings())
 
 
 class Download[T]:
@@ -135,17 +138,12 @@ class Download[T]:
             with missing_files(), download_errors(self._what), self._temporary_file() as file:
                 yield file
         finally:
-            _warn(node, self._report.take())
+            always_warn(node.on_warning, self._report.take())
 
     def _temporary_file(self) -> IO[bytes]:
         with suppress(OSError):  # A subdirectory may still be writable.
             return TemporaryFile(dir=self._directory)
         return TemporaryFile()
-
-
-def _warn(node: SyncNode | AsyncNode, texts: list[str]) -> None:
-    """Reports omitted files even without a handler, because the caller has asked for them."""
-    always_warn(node.on_warning, texts)
 
 
 @contextmanager

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import warnings
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -274,7 +274,6 @@ class SyncNode:
         with self.opened("PUT", requests.upload_path(digest), body, length=content.size):
             pass
 
-    @contextmanager
     def opened(
         self,
         method: str,
@@ -283,12 +282,11 @@ class SyncNode:
         *,
         length: int | None = None,
         silence_max_s: float | None = None,
-    ) -> Generator[HTTPResponse]:
+    ) -> AbstractContextManager[HTTPResponse]:
         """Sends a request and yields the streaming response."""
-        with self._transport.opened(
+        return self._transport.opened(
             method, path, body, length=length, silence_max_s=silence_max_s
-        ) as response:
-            yield response
+        )
 
     def chunks(self, path: str) -> Generator[bytes]:
         """Yields the response to a GET request as it arrives."""
@@ -441,9 +439,9 @@ class SyncProcess(Handle):
             follow: whether to wait for further calls until the job exits.
             on_gap: receives a message wherever calls are no longer retained or their node is down.
         """
-        from maxwell.client.call_decoder import CallDecoder
+        from maxwell.client.call_decoder import call_decoder
 
-        decoder = CallDecoder(on_gap)
+        decoder = call_decoder(on_gap)
         for data in self._node.chunks(requests.calls_path(self.name, follow=follow)):
             yield from decoder.feed(data)
 
@@ -453,9 +451,9 @@ class SyncProcess(Handle):
         Args:
             on_gap: receives a message wherever some were not recorded or are no longer retained.
         """
-        from maxwell.client.call_decoder import ExchangeDecoder
+        from maxwell.client.call_decoder import exchange_decoder
 
-        decoder = ExchangeDecoder(on_gap)
+        decoder = exchange_decoder(on_gap)
         for data in self._node.chunks(requests.process_path(self.name, "/transcript")):
             yield from decoder.feed(data)
 
@@ -563,20 +561,16 @@ class SyncProcess(Handle):
         Returns:
             The command's `exit_code`, `stdout`, `stderr` and `timed_out`.
         """
-        from maxwell.client.exec_sync import run
+        from maxwell.client.exec_protocol import require_success
+        from maxwell.client.exec_sync import collect
 
-        return run(
-            self._node,
-            self.name,
-            command,
-            input=input,
-            env=env,
-            cwd=cwd,
-            user=user,
-            timeout=timeout,
-            check=check,
-            bytes_max=bytes_max,
-        )
+        with self.exec_stream(
+            command, stdin=bool(input), env=env, cwd=cwd, user=user, timeout=timeout
+        ) as running:
+            result = collect(running, input, bytes_max)
+        if check:
+            require_success(command, result)
+        return result
 
     def exec_stream(
         self,
