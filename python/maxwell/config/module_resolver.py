@@ -79,7 +79,7 @@ def resolve_folder(ref: str, base_dir: Path, *, environ: Mapping[str, str] | Non
     return path
 
 
-def resolve_file(ref: str, base_dir: Path, *, environ: Mapping[str, str] | None = None) -> Path:
+def resolve_file(ref: str, base_dir: Path) -> Path:
     """Resolves a path relative to `base_dir`, or a `cache:` reference, to an existing file.
 
     Raises:
@@ -87,8 +87,8 @@ def resolve_file(ref: str, base_dir: Path, *, environ: Mapping[str, str] | None 
     """
     scheme, colon, rest = ref.partition(":")
     if colon and scheme == "cache":
-        path = _cache_path(ref, rest, os.environ if environ is None else environ)
-        hint = _cache_hint(os.environ if environ is None else environ)
+        path = _cache_path(ref, rest, os.environ)
+        hint = _cache_hint(os.environ)
     else:
         path = base_dir / os.path.expanduser(ref)
         hint = "check the path; relative paths start from the fleet file's directory"

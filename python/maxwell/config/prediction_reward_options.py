@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.errors import ConfigError, choices_hint
+from maxwell.config.proof_reward_options import invalid_option, text_option, unknown_option
+from maxwell.errors import choices_hint
 from maxwell.units import parse_duration_ns
 from maxwell.util.primes import PRIME_BOUND
 
@@ -70,14 +71,12 @@ def parse_question(resolver: str, options: Mapping[str, object], *, what: str) -
     known = _STREAM if resolver == "stream" else _PREDICATE
     for key in options:
         if key not in known:
-            raise ConfigError(
-                f"{what}: unknown option {key!r}", code="MX1001", hint=choices_hint(key, known)
-            )
+            raise unknown_option(what, key, known)
     deadline = options.get("deadline")
     deadline_ns = None
     if deadline is not None:
         if not isinstance(deadline, str | int | float):
-            raise _invalid_option(
+            raise invalid_option(
                 what, "deadline", deadline, 'use a duration such as deadline = "30 s"'
             )
         deadline_ns = parse_duration_ns(deadline, what=f"{what}: deadline")
@@ -85,7 +84,7 @@ def parse_question(resolver: str, options: Mapping[str, object], *, what: str) -
         return _stream(options, deadline_ns, what)
     test = options.get("test", "prime")
     if test not in TESTS:
-        raise _invalid_option(what, "test", test, choices_hint(str(test), TESTS))
+        raise invalid_option(what, "test", test, choices_hint(str(test), TESTS))
     minimum = _integer(options, "from", 2, (2, PRIME_BOUND - 1), what)
     return PredicateOptions(
         test=str(test),
@@ -96,13 +95,8 @@ def parse_question(resolver: str, options: Mapping[str, object], *, what: str) -
 
 
 def _stream(options: Mapping[str, object], deadline_ns: int | None, what: str) -> StreamOptions:
-    file = options.get("file")
-    if not isinstance(file, str) or not file or "\0" in file:
-        raise ConfigError(
-            f"{what}: option 'file' is missing",
-            code="MX1012",
-            hint='specify the text to predict, such as file = "text.txt"',
-        )
+    hint = 'specify the text to predict, such as file = "text.txt"'
+    file = text_option(options, "file", hint, what)
     limit = None
     if "limit" in options:
         limit = _integer(options, "limit", 1, (1, 1 << 26), what)
@@ -120,7 +114,7 @@ def _alphabet(value: object, what: str) -> bytes:
         return b""
     if isinstance(value, str) and value.isascii() and len(set(value)) == len(value) >= 2:
         return value.encode()
-    raise _invalid_option(
+    raise invalid_option(
         what,
         "alphabet",
         value,
@@ -136,11 +130,5 @@ def _integer(
         value = int(value)
     low, high = bounds
     if not isinstance(value, int) or isinstance(value, bool) or not low <= value <= high:
-        raise _invalid_option(what, key, value, f"use an integer from {low} to {high}")
+        raise invalid_option(what, key, value, f"use an integer from {low} to {high}")
     return value
-
-
-def _invalid_option(what: str, key: str, value: object, hint: str) -> ConfigError:
-    return ConfigError(
-        f"{what}: {key}: invalid value {str(value)[:64]!r}", code="MX1012", hint=hint
-    )

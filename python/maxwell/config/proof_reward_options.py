@@ -72,11 +72,7 @@ def parse_proof(options: Mapping[str, object], *, what: str) -> ProofOptions:
         )
     for key in options:
         if key not in _OPTION_KEYS:
-            raise ConfigError(
-                f"{what}: unknown option {key!r}",
-                code="MX1001",
-                hint=choices_hint(key, (*_OPTION_KEYS, "prompts")),
-            )
+            raise unknown_option(what, key, (*_OPTION_KEYS, "prompts"))
     tier = options.get("tier", "T0")
     if tier not in TIERS:
         raise invalid_option(what, "tier", tier, f"use one of {', '.join(TIERS)}")
@@ -133,6 +129,11 @@ def integer_option(
     if not isinstance(value, int) or isinstance(value, bool) or not 1 <= value <= maximum:
         raise invalid_option(what, key, value, f"use an integer from 1 to {maximum:,}")
     return value
+
+
+def unknown_option(what: str, key: str, known: tuple[str, ...]) -> ConfigError:
+    hint = choices_hint(key, known)
+    return ConfigError(f"{what}: unknown option {key!r}", code="MX1001", hint=hint)
 
 
 def invalid_option(what: str, key: str, value: object, hint: str | None) -> ConfigError:

@@ -13,8 +13,9 @@ from maxwell.config.proof_reward_options import (
     invalid_option,
     read_expiry_ns,
     text_option,
+    unknown_option,
 )
-from maxwell.errors import ConfigError, choices_hint
+from maxwell.errors import ConfigError
 from maxwell.proofs.transformers.limits import CONTEXT_LENGTH_MAX
 from maxwell.units import NS_PER_S, PPM, format_energy, parse_energy_uj
 
@@ -150,9 +151,7 @@ def _check_key(key: str, what: str) -> None:
             code="MX1012",
             hint=f"remove {key}, which applies only to ONNX models",
         )
-    raise ConfigError(
-        f"{what}: unknown option {key!r}", code="MX1001", hint=choices_hint(key, _KEYS)
-    )
+    raise unknown_option(what, key, _KEYS)
 
 
 def _probability_ppm(value: object, what: str) -> int:

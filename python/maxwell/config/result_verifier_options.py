@@ -76,10 +76,7 @@ class FunctionOptions(NamedTuple):
 def check_resolver(resolver: str, options: Mapping[str, object], *, what: str) -> None:
     """Validates a reward's result verifier and options without importing user code.
 
-    Args:
-        resolver: `prime`, `regex` or `python:module:function`.
-        options: resolver-specific options.
-        what: names the reward in error messages.
+    `what` names the reward in error messages.
 
     Raises:
         ConfigError: MX1012 for an invalid resolver or value, MX1001 for an unknown option.
@@ -114,13 +111,12 @@ def parse_prime_options(options: Mapping[str, object], *, what: str) -> PrimeOpt
 
 
 def parse_regex_options(options: Mapping[str, object], *, what: str) -> RegexOptions:
-    _check_options(
-        options,
-        ("pattern", "direction", "stream", "first", "min_step", "score", "baseline"),
-        kind="regex",
-        required=("pattern", "direction"),
-        what=what,
-    )
+    known = ("pattern", "direction", "stream", "first", "min_step", "score", "baseline")
+    _check_options(options, known, kind="regex", what=what)
+    for key in ("pattern", "direction"):
+        if key not in options:
+            hint = "set both pattern and direction for a regex reward"
+            raise ConfigError(f"{what}: option {key!r} is missing", code="MX1012", hint=hint)
     streams = _streams(options, default="both", what=what)
     pattern = _compile(options["pattern"], what=what)
     down = _choice_option(options, "direction", ("down", "up"), default="", what=what) == "down"
@@ -177,12 +173,7 @@ def split_reference(reference: str, *, what: str) -> tuple[str, str]:
 
 
 def _check_options(
-    options: Mapping[str, object],
-    known: tuple[str, ...],
-    *,
-    kind: str,
-    what: str,
-    required: tuple[str, ...] = (),
+    options: Mapping[str, object], known: tuple[str, ...], *, kind: str, what: str
 ) -> None:
     for key in options:
         if key not in known:
@@ -190,13 +181,6 @@ def _check_options(
                 f"{what}: unknown option {key!r} for a {kind} resolver",
                 code="MX1001",
                 hint=choices_hint(key, known),
-            )
-    for key in required:
-        if key not in options:
-            raise ConfigError(
-                f"{what}: option {key!r} is missing",
-                code="MX1012",
-                hint="set both pattern and direction for a regex reward",
             )
 
 

@@ -29,7 +29,6 @@ def single_module(
     args: Sequence[str] = (),
     env: Mapping[str, str] | None = None,
     dirs: Sequence[str] = (),
-    name: str | None = None,
     process: Mapping[str, object] | None = None,
     node: Mapping[str, object] | None = None,
     base_dir: Path | None = None,
@@ -45,7 +44,6 @@ def single_module(
         args: the guest's arguments, excluding the program name.
         env: the guest's environment variables.
         dirs: directory mounts as `host:guest` or `host:guest:ro`.
-        name: the process name; defaults to the module's file name.
         process: additional `[[process]]` keys, such as `{"memory_max": "64 MiB"}`.
         node: `[node]` keys, such as `{"budget": "5 J"}`. `cells` defaults to 1.
         base_dir: base for relative paths; defaults to the working directory.
@@ -58,7 +56,7 @@ def single_module(
     # Validate the node first, or an invalid budget would also be reported as invalid funds.
     parse_node(node_table, source=source, overridden=(node or {}).keys() - {"cells"})
     process_table: dict[str, object] = {
-        "name": name or process_name(module),
+        "name": process_name(module),
         "module": module,
         "args": list(args),
         **({"env": dict(env)} if env else {}),

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import re
 import unicodedata
+from tomllib import TOMLDecodeError
 from typing import Final, NamedTuple
 
 from maxwell.config.toml_line_numbers import unterminated_string_line
 
-_POSITION: Final = re.compile(r" \(at (?:line (\d+), column (\d+)|end of document)\)$")
 _QUOTES: Final = "“”„‟‘’‚‛«»‹›″′´"
 _BACKSLASH_HINT: Final = "use single quotes to preserve backslashes: 'a\\b'"
 _NUMBER_HINT: Final = (
@@ -37,15 +36,13 @@ def find_cause(text: str, error: Exception) -> Diagnosis:
     """Diagnoses the error that `tomllib` raised for `text`."""
     if isinstance(error, RecursionError):
         return Diagnosis(None, "lists or tables nested too deeply", None)
-    position = _POSITION.search(str(error))
-    if position is None:
+    if not isinstance(error, TOMLDecodeError):
         return Diagnosis(None, str(error), None)
-    message = str(error)[: position.start()]
-    lines = text.split("\n")
+    message, is_at_end = error.msg, error.pos >= len(error.doc)
     opened = unterminated_string_line(text)
-    number = int(position[1] or opened or text.rstrip().count("\n") + 1)
-    line = lines[number - 1]
-    column = int(position[2] or len(line) + 1)
+    number = (opened or text.rstrip().count("\n") + 1) if is_at_end else error.lineno
+    line = text.split("\n")[number - 1]
+    column = len(line) + 1 if is_at_end else error.colno
     char = line[column - 1 : column] or "\n"
     if line.lstrip().startswith(("```", "~~~")):
         reason, hint = "unexpected Markdown code fence", "delete the opening and closing fences"

@@ -28,19 +28,15 @@ submission to a daemon, which validates references to its own resources.
 """
 
 
-def check_fleet(fleet: FleetConfig, *, cpus: int | None = None, where: str = "fleet") -> None:
+def check_fleet(fleet: FleetConfig) -> None:
     """Validates names, references, totals and limits across the tables of a fleet.
-
-    Args:
-        cpus: number of CPUs available to workers; None skips this check.
-        where: prefix for error messages, such as the file name.
 
     Raises:
         ConfigError: MX1006 to MX1011 and MX1014; the first error, with the others attached.
     """
-    validator = FleetValidator(fleet, ErrorCollector(), where=where)
+    validator = FleetValidator(fleet, ErrorCollector())
     validator.check_references()
-    validator.check_limits(cpus)
+    validator.check_limits(cpus=None)
 
 
 class FleetValidator:
@@ -242,67 +238,37 @@ class FleetValidator:
         fleet = self._fleet
         if not fleet.node.deterministic:
             return
+
+        def refuse(kind: str, name: str, key: str, action: str, remedy: str) -> None:
+            hint = f"{remedy}, or disable deterministic mode"
+            self._add_error(kind, name, key, f"a deterministic run cannot {action}", "MX1009", hint)
+
         if fleet.heat is not None and not fleet.heat.simulated:
-            self._add_error(
-                "heat",
-                "",
-                "sensor",
-                "a deterministic run cannot use a hardware temperature sensor",
-                "MX1009",
-                'set sensor = "simulated", remove [heat], or disable deterministic mode',
-            )
+            remedy = 'set sensor = "simulated", remove [heat]'
+            refuse("heat", "", "sensor", "use a hardware temperature sensor", remedy)
         for process in fleet.processes:
+            name = process.name
             if process.command:
-                self._add_error(
-                    "process",
-                    process.name,
-                    "command",
-                    "a deterministic run cannot include Linux commands",
-                    "MX1009",
-                    "remove the command, or disable deterministic mode",
-                )
+                refuse("process", name, "command", "include Linux commands", "remove the command")
             if process.requests:
-                self._add_error(
-                    "process",
-                    process.name,
-                    "requests",
-                    "a deterministic run cannot make outbound requests",
-                    "MX1009",
-                    "remove requests, or disable deterministic mode",
-                )
+                refuse("process", name, "requests", "make outbound requests", "remove requests")
         for model in fleet.models:
             if model.hiding:
-                self._add_error(
-                    "model",
-                    model.name,
-                    "hiding",
-                    "a deterministic run cannot hide model weights, which requires randomness",
-                    "MX1009",
-                    "remove hiding, or disable deterministic mode",
-                )
+                action = "hide model weights, which requires randomness"
+                refuse("model", model.name, "hiding", action, "remove hiding")
 
     def _check_cells(self, cpus: int | None) -> None:
         cells = self._fleet.node.cells
         if not 1 <= cells <= CELLS_MAX:
-            self._add_error(
-                "node",
-                "",
-                "cells",
-                f"cells: out of range: {cells}",
-                "MX1006",
-                f"use a value from 1 to {CELLS_MAX}",
-            )
+            text, hint = f"out of range: {cells}", f"use a value from 1 to {CELLS_MAX}"
         # Cells sharing a core would be charged for each other's slices. Virtual time is unaffected.
         elif cpus is not None and cells > cpus and not self._fleet.node.deterministic:
-            self._add_error(
-                "node",
-                "",
-                "cells",
-                f"cells: requested {cells}, but only {cpus} "
-                f"{'CPU is' if cpus == 1 else 'CPUs are'} available",
-                "MX1006",
-                f"set cells = {cpus} (--cells {cpus}); each cell requires a dedicated core",
-            )
+            available = "1 CPU is" if cpus == 1 else f"{cpus} CPUs are"
+            text = f"requested {cells}, but only {available} available"
+            hint = f"set cells = {cpus} (--cells {cpus}); each cell requires a dedicated core"
+        else:
+            return
+        self._add_error("node", "", "cells", f"cells: {text}", "MX1006", hint)
 
     def _check_funds(self) -> None:
         fleet, node = self._fleet, self._fleet.node

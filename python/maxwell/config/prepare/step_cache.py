@@ -6,6 +6,7 @@ import hashlib
 import json
 import subprocess
 import sys
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from maxwell.errors import ModuleError
@@ -46,10 +47,8 @@ class StepCache:
         self.force = force
         self.done: dict[str, dict[str, str]] = {}
         if self.path.is_file():
-            try:
+            with suppress(ValueError):
                 self.done = json.loads(self.path.read_text(encoding="utf-8"))
-            except ValueError:
-                self.done = {}
 
     def is_fresh(self, step: str, inputs: str, outputs: list[Path]) -> bool:
         """Returns whether the step ran on these inputs and its output sizes are unchanged."""
