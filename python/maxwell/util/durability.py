@@ -11,12 +11,7 @@ if TYPE_CHECKING:
 
 
 def sync_path(path: Path, *, drop_cache: bool = False) -> None:
-    """Flushes a file's content or a directory's entries.
-
-    Args:
-        path: the file or directory.
-        drop_cache: whether to remove it from the page cache afterwards.
-    """
+    """Flushes a file's content or a directory's entries. `drop_cache` also empties its cache."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)

@@ -10,8 +10,6 @@ def is_loopback(host: str) -> bool:
     if host.lower() == "localhost":
         return True
     address = parse_ip(host)
-    if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None:
-        address = address.ipv4_mapped
     return address is not None and address.is_loopback
 
 

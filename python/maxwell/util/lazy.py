@@ -29,8 +29,4 @@ def lazy_names(
             raise AttributeError(f"module {package!r} has no attribute {name!r}")
         return getattr(import_module(module), name)
 
-    def names() -> list[str]:
-        """Returns the public names, in alphabetical order."""
-        return list(public_names)
-
-    return load, names
+    return load, public_names.copy

@@ -14,9 +14,7 @@ if TYPE_CHECKING:
 def find_proxy(address: str, proxies: Mapping[str, str] | None = None) -> str | None:
     """Returns the proxy for a URL, if any.
 
-    Args:
-        address: the URL.
-        proxies: the result of `urllib.request.getproxies`, by default in this process.
+    `proxies` is the result of `urllib.request.getproxies`, by default in this process.
     """
     parts = urlsplit(address)
     proxies = urllib.request.getproxies() if proxies is None else proxies

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 from itertools import cycle, groupby
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -36,6 +37,8 @@ OTHER_PICK_NOTE: Final = (
     "the saved status has another pick, which reports show and this audit does not confirm; the "
     "one above follows from the attempts"
 )
+_conclusion: Final = attrgetter("choice", "rivals", "unscored", "is_priced")
+"""What an audit states of a pick. An earlier build may not have saved the other fields."""
 
 
 class ScoreEvidence(NamedTuple):
@@ -127,7 +130,7 @@ def _checked_pick(evidence: ScoreEvidence, audit: Audit) -> Pick | None:
     if (progress := evidence.progress).pick is None:
         return None
     pick = recomputed_pick(progress, evidence.totals, evidence.tasks)
-    if has_same_conclusion(pick, progress.pick):
+    if _conclusion(pick) == _conclusion(progress.pick):
         source = f" in {TASKS_FILE}" if evidence.is_exported else ""
         audit.checks.append(Check("pick", f"follows from the attempts{source}"))
     elif pick.has_ended and evidence.is_exported and evidence.maxwell == __version__:
@@ -170,16 +173,6 @@ def recomputed_pick(
     scores = scores_of(_Unnamed(), ((task.index, task.result) for task in read_tasks()))
     results = ((task.index, task.result) for task in read_tasks())
     return pick_report(replace(progress, scores=scores), results).pick
-
-
-def has_same_conclusion(one: Pick, other: Pick) -> bool:
-    """Compares what an audit states. An earlier build may not have saved the other fields."""
-    return (
-        one.choice == other.choice
-        and one.rivals == other.rivals
-        and one.unscored == other.unscored
-        and one.is_priced == other.is_priced
-    )
 
 
 def _is_possible(progress: BatchProgress, totals: BatchTotals) -> bool:

@@ -143,7 +143,7 @@ def _audit_score(
     if (signer := format_public_key(statement.public_key)) != audit.key:
         raise BadReceipt(f"{SCORE_FILE} was signed with {signer}, not {audit.key}", code="MX1605")
     check_signed_run(files, statement)
-    copy = _decoded(files, STATUS_FILE, _Copy) if _has_status(statement) else _Copy()
+    copy = _decoded(files, STATUS_FILE, _Copy) if _is_signed(STATUS_FILE, statement) else _Copy()
     audit.withheld = copy.withheld
     kinds = "results and logs" if audit.withheld else "results, logs and records"
     audit.checks.append(Check("files", f"{len(statement.files):,} {kinds} match {SCORE_FILE}"))
@@ -161,8 +161,8 @@ def _audit_score(
     audit.notes.append(LIMIT_NOTE)
 
 
-def _has_status(statement: ScoreStatement) -> bool:
-    return any(file.path == STATUS_FILE for file in statement.files)
+def _is_signed(path: str, statement: ScoreStatement) -> bool:
+    return any(file.path == path for file in statement.files)
 
 
 def missing_score() -> BadReceipt:
@@ -213,7 +213,7 @@ def _owner_text(files: RunFiles, path: str) -> str:
 
 def _evidence(files: RunFiles, statement: ScoreStatement, totals: BatchTotals) -> ScoreEvidence:
     history = History()
-    if any(file.path == HISTORY_FILE for file in statement.files):
+    if _is_signed(HISTORY_FILE, statement):
         history = _decoded(files, HISTORY_FILE, History)
     status = _decoded(files, STATUS_FILE, _Status).process
     return ScoreEvidence(

@@ -131,9 +131,7 @@ def _returns_only_none(function: object) -> bool:
         return False
     returns_none: list[bool] = []
     for before, one in itertools.pairwise(dis.get_instructions(function)):
-        if one.opname == "RETURN_CONST":
-            returns_none.append(one.argval is None)
-        elif one.opname == "RETURN_VALUE":
+        if one.opname == "RETURN_VALUE":
             is_constant = before.opname in ("LOAD_CONST", "LOAD_COMMON_CONSTANT")
             returns_none.append(is_constant and before.argval is None and not one.is_jump_target)
     return bool(returns_none) and all(returns_none)

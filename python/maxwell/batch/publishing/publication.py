@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections import Counter
-from itertools import islice
+from itertools import batched
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -171,8 +171,7 @@ class Publication:
         columns = [name for name in self._columns if name not in added]
         grouped = {one.error for group in _groups(progress).values() for one in group.failures}
         masker, secrets = Masker(replace(terms, paths={})), set(terms.secrets)
-        tasks = iter(tasks)
-        while some := list(islice(tasks, _TASKS_AT_ONCE)):
+        for some in batched(tasks, _TASKS_AT_ONCE, strict=False):
             values = "\0".join(task.values.get(name, "") for task in some for name in columns)
             secrets.difference_update(masker.secrets_in(text_bytes(values)))
             self._causes.update(one.result.cause for one in some if one.result.outcome == "failed")

@@ -130,10 +130,7 @@ def _portable_target(entry: TreeEntry, root: str) -> str:
         return target
     parent = os.path.dirname(os.path.join(root, entry.path))
     directory, name = os.path.split(os.path.join(parent, target))
-    try:
-        resolved = os.path.normpath(os.path.join(os.path.realpath(directory), name))
-    except RecursionError as error:
-        raise OSError(errno.ELOOP, os.strerror(errno.ELOOP)) from error
+    resolved = os.path.normpath(os.path.join(os.path.realpath(directory), name))
     if os.path.commonpath([root, resolved]) == root:
         return os.path.relpath(resolved, parent)
     if os.path.isabs(target):

@@ -111,20 +111,26 @@ def is_internal_link(path: str, target: str) -> bool:
 
 
 def is_identical(parent_fd: int, first: str, second: str) -> bool:
-    """Returns whether two files or symlinks have the same content and executable bit."""
+    """Returns whether two files or symlinks are readable, and equal in content and execute bit."""
 
     def opener(name: str, flags: int) -> int:
         return os.open(name, flags | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent_fd)
 
-    statuses = [os.lstat(name, dir_fd=parent_fd) for name in (first, second)]
-    if len({(stat.S_IFMT(s.st_mode), s.st_mode & stat.S_IXUSR, s.st_size) for s in statuses}) > 1:
+    def summary(name: str) -> tuple[int, int, int]:
+        status = os.lstat(name, dir_fd=parent_fd)
+        return stat.S_IFMT(status.st_mode), status.st_mode & stat.S_IXUSR, status.st_size
+
+    try:
+        if (found := summary(first)) != summary(second):
+            return False
+        if found[0] == stat.S_IFLNK:
+            return os.readlink(first, dir_fd=parent_fd) == os.readlink(second, dir_fd=parent_fd)
+        with open(first, "rb", opener=opener) as left, open(second, "rb", opener=opener) as right:
+            while chunk := left.read(CHUNK_BYTES):
+                if chunk != right.read(CHUNK_BYTES):
+                    return False
+    except OSError:
         return False
-    if stat.S_ISLNK(statuses[0].st_mode):
-        return os.readlink(first, dir_fd=parent_fd) == os.readlink(second, dir_fd=parent_fd)
-    with open(first, "rb", opener=opener) as left, open(second, "rb", opener=opener) as right:
-        while chunk := left.read(CHUNK_BYTES):
-            if chunk != right.read(CHUNK_BYTES):
-                return False
     return True
 
 

@@ -297,7 +297,7 @@ class WriteBack:
         if is_free:
             os.rename(temporary, name, src_dir_fd=fd, dst_dir_fd=fd)
             self._count(current, version)
-        elif _is_identical(fd, temporary, name):
+        elif is_identical(fd, temporary, name):
             version = current
         else:
             may_reuse = self.policy.reuses_conflict_copies and not is_known
@@ -307,7 +307,7 @@ class WriteBack:
                     self._count(None, version)
                 elif self.baseline.versions(os.path.join(os.path.dirname(path), other)):
                     continue  # The job may also have changed or deleted this entry.
-                elif not (may_reuse and _is_identical(fd, temporary, other)):
+                elif not (may_reuse and is_identical(fd, temporary, other)):
                     continue
                 self._set_aside(path, name, current, other)
                 break
@@ -431,10 +431,3 @@ class WriteBack:
                     reason = self._reason(parent, is_deleted=True)
                     self.report.add(RECREATED, reason, os.path.dirname(host_path))
             yield fd, os.path.basename(host_path)
-
-
-def _is_identical(parent_fd: int, first: str, second: str) -> bool:
-    try:
-        return is_identical(parent_fd, first, second)
-    except OSError:
-        return False
