@@ -1,4 +1,8 @@
-"""Decides which of a batch's rows can be compared, and counts them."""
+"""Decides which of a batch's rows can be compared, and counts them.
+
+A task has a *row* for each variant and repetition, and the row's *run* is its score without extra
+tries, or None if it has none. A task is compared only if all of its rows have a score.
+"""
 
 from __future__ import annotations
 

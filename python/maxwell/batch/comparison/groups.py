@@ -1,4 +1,8 @@
-"""Compares a batch's tasks by the values of some columns, reading each row once."""
+"""Compares a batch's tasks by the values of some columns, reading each row once.
+
+A task has a *row* for each variant and repetition, and the rows with equal values in those columns
+form a *group*. With a *pick* (`--pick`), a variant has run only the tasks that it needed.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Writes a task's history: a new attempt, or a new verdict on the work of an earlier one."""
+"""Writes a task's history: a new attempt, or a new verdict on the work of an earlier one.
+
+An attempt's *work* is what its command has left for a judge. While work awaits a verdict, it is the
+result's `judged_next`, and the task's next job runs only the judge. If a provider or a shared limit
+denied the command a fair chance, the work has a *hindrance*, which replaces any rejection.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +62,7 @@ def after_job(
     judgement = judgement_of(template, exited, problem)
     if (attempt := before.judged_next) is None:
         return _after_attempt(template, before, exited, judgement)
-    result = replace(before, follow_ups=before.follow_ups + 1)
+    result = replace(before, follow_ups=before.follow_ups + 1)  # The job ran only the judge.
     if exited is None:
         return with_attempt(result, _with_judgement(attempt, judgement))
     result = replace(_with_usage(result, exited), attempts=before.attempts)
@@ -94,6 +99,7 @@ def _after_attempt(
 
 
 def _work_of(template: BatchTemplate, exited: Process, attempt: TaskAttempt) -> AttemptWork | None:
+    """Returns None if the command has left nothing that any judge could score."""
     if exited.outcome is None or exited.cause == "results_missing":
         return None
     if is_spoiled(template.config, exited):
@@ -187,7 +193,7 @@ def with_verdict(attempt: TaskAttempt, judgement: Judgement) -> TaskAttempt:
 
 
 def withheld(attempt: TaskAttempt, *, is_judge: bool) -> TaskAttempt:
-    """Returns an unsolved attempt without its verdict, for `crash_checks`."""
+    """Returns an unsolved attempt without its verdict, while its crash may be the set-up's."""
     if attempt.verdict != "unsolved" or attempt.work is None:
         return attempt
     rejection = _judgement_in(attempt)

@@ -1,4 +1,9 @@
-"""One batch: its driver asks which attempt starts next, and reports how each has ended."""
+"""One batch: its driver asks which attempt starts next, and reports how each has ended.
+
+Each task has a *result*, with its attempts, and the *cursor* has the batch's counts. If results
+are missing (not `is_recorded`), only the counts are kept. The *total* is `--total-spend-max`. A
+batch with a *pick* runs only the attempts that help to choose one variant.
+"""
 
 from __future__ import annotations
 

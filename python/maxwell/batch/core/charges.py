@@ -1,8 +1,9 @@
 """Corrects the cost of a batch's ended attempts to what their account was charged.
 
-A portable job's row and the ledger learn of a model call separately, so a lost node leaves them
-with different amounts. The ledger is right, because no call is sent before it has the reservation.
-The amounts of other jobs change only if a crash has interrupted their calls.
+`apply_charges` is for a job that any node of a cluster may run. Its row and the ledger learn of a
+model call separately, so a lost node leaves them with different amounts. The ledger is right,
+because no call is sent before it has the reservation. `apply_correction` is for a local job whose
+calls a crash has interrupted. A cost is *unconfirmed* while it is only the call's reservation.
 """
 
 from __future__ import annotations

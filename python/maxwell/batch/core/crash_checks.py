@@ -84,12 +84,12 @@ class CrashCheck(msgspec.Struct, frozen=True, omit_defaults=True):
         is_alike = crash.is_like(first.error) or (crash.is_lack and first.is_lack)
         if not (is_alike or (is_unproven and crash.has_type_of(first))):
             return WORKS
-        if earlier is None or not crash.is_like(earlier.error):
+        if earlier is None or not crash.is_like(earlier.error):  # It is new for this task.
             is_counted = may_stop or self.crashes + 1 < CRASHES_MAX
             return CrashCheck(first, self.crashes + is_counted)
         if (crash.is_setup or is_unproven) and earlier.verdict == "interrupted":
             return CrashCheck(first, self.crashes)
-        return WORKS
+        return WORKS  # It has recurred after a resume, and is not clearly the set-up's.
 
 
 UNTRIED: Final = CrashCheck()

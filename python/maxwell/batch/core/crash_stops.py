@@ -1,4 +1,9 @@
-"""Applies `crash_checks` to a batch: withholds and releases verdicts, and stops what crashes."""
+"""Applies `crash_checks` to a batch: withholds and releases verdicts, and stops what crashes.
+
+The judge has one check, and the command has one for each variant and step of `--escalate`. While a
+check has seen only one error, its verdicts are withheld. `CRASHES_MAX` crashes stop it, and any
+other result shows that it `works`.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +64,8 @@ class CrashStops:
         ran_to_its_end = attempt.work is not None and attempt.work.command.is_clean
         has_verdict = attempt.verdict != "interrupted"
         has_lacked = exited.error_kind in ("variable", "file")
-        if judged is None and (ran_to_its_end or has_verdict or has_lacked):
+        tests_command = judged is None and (ran_to_its_end or has_verdict or has_lacked)
+        if tests_command:
             crash = None if ran_to_its_end else command_crash(batch.config, exited)
             if self._add(self._key(index, attempt.step), index, crash, earlier):
                 return with_attempt(result, withheld(attempt, is_judge=False))

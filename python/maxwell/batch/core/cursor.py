@@ -1,4 +1,8 @@
-"""The counts and totals of a batch, whose size does not depend on the number of queued tasks."""
+"""The counts and totals of a batch, whose size does not depend on the number of queued tasks.
+
+A *run* lasts from a submission, `resume` or `retry` until the batch ends. It starts its tasks in
+the order of their *turns*, and a *pilot* stops after `tasks_max` of them.
+"""
 
 from __future__ import annotations
 

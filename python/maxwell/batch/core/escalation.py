@@ -1,5 +1,8 @@
 """Chooses the next attempt of a batch that escalates.
 
+Each value of `--escalate` is a *step*, and an unsolved task moves on to the next. The *total* is
+`--total-spend-max`; a soft one only stops new calls.
+
 Every task gets the first step before any gets the second. After that, the next attempt is on the
 step with the lowest expected cost per solved task that the total covers, and within a step, for the
 task whose last wrong answer was cheapest.
@@ -122,13 +125,14 @@ class StepQueues:
             if not has_soft_room(self._cursor, spending, left, expected):
                 return None
             return ranked[0] if step is None else step
-        if ranked == [0] and self._running[0] == self._running.total():
+        if ranked == [0] and self._running[0] == self._running.total():  # All are first steps.
             running_microusd = spending.spent_microusd - total(self._cursor.models).cost_microusd
             if self._first_step.has_room(*self._first_step_ended(), running_microusd, left):
                 return 0
         reserve = RUNNING_FACTOR * sum(costs[n] * count for n, count in self._running.items())
         if step is None or costs[step] + reserve > left:
             return None
+        # An estimate from few results can be far too low, so it is trusted for only a few jobs.
         assumed = max(ASSUMED_COST_MICROUSD, _STEP_FACTOR_MAX * costs[0] if step else 0)
         trusted = first_jobs(config, left - reserve, assumed) + self._cursor.steps[step].known_jobs
         return step if self._running[step] < trusted else None

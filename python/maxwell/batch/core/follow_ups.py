@@ -42,14 +42,15 @@ def followed_up(
 ) -> TaskResult:
     """Marks a task as queued if its job, which has turned `before` into `result`, needs another."""
     result = replace(result, repeats=0)
-    judged, waiting = before.judged_next, result.judged_next
+    judged = before.judged_next  # The earlier attempt that the job was only to judge, if any.
+    waiting = result.judged_next  # The attempt that still awaits a judge, if any.
     if judged is not None and (waiting is None or waiting.number != judged.number):
         return after_verdict(config, result)
     if exited is None or result.outcome == "succeeded":
         return result
-    if reached_limit_of(exited) and needs_second_run(waiting):
+    if reached_limit_of(exited) and needs_second_run(waiting):  # The judge has met a limit.
         return replace(result, outcome="queued", follow_ups=result.follow_ups + 1)
-    if waiting is not None and exited.judging and exited.judging.had_setback:
+    if waiting is not None and exited.judging and exited.judging.had_setback:  # As by a pause.
         return _repeated(result, 0 if judged is None else before.repeats)
     if _is_left_to_batch(config, result, exited, blames_node=blames_node):
         if exited.cause == "host_memory":
@@ -108,6 +109,7 @@ def runs_alone(result: TaskResult) -> bool:
 def _is_left_to_batch(
     config: JobRequest, result: TaskResult, exited: Process, *, blames_node: bool
 ) -> bool:
+    """Returns whether the job was interrupted in a way that its batch must repeat."""
     facts = ExitFacts(
         exited.outcome,
         exited.cause,

@@ -1,5 +1,8 @@
 """Chooses the next attempt of a batch with `--pick`.
 
+A task has a *row* for each variant and repetition. A row's *turn* is its place in the shuffled
+order. The *total* is `--total-spend-max`.
+
 Each variant takes the tasks in the order of their turns, at its own pace. The cursor's `last_index`
 is the furthest turn that any has reached, and the earlier rows that have not started count as
 `requeued`. So another queue can complete the table.

@@ -1,4 +1,9 @@
-"""Decides which tasks of a finished batch `resume` or `retry` continues."""
+"""Decides which tasks of a finished batch `resume` or `retry` continues.
+
+`resume` repeats only what has no verdict. `retry` also gives unsolved tasks an *extra try*, which a
+score counts separately. A new judge first judges the *kept* work of earlier attempts again. A
+*discarded* try gave an answer that was never scored, and a *pilot* runs only the first tasks.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Gives an attempt its directory. If it is exclusive, another run's directory is renamed aside.
+"""Gives an attempt its directory. It may have to rename another run's directory aside.
+
+That applies if it `is_per_attempt`, and so must have no other run's files. A directory's *record*
+names its last user. Jobs share the record's lock, and a rename needs it exclusively.
 
 A kill between any two steps is harmless: a directory's new record is written before it is renamed,
 and a directory that was created but not yet recorded is empty, so the next claim adopts it.
@@ -86,10 +89,10 @@ def in_use_error(file: RecordFile) -> ConfigError:
 
 
 def _root(base: Path, directory: TaskDirectory) -> Path:
-    """Returns the outermost of `roots` that has none of the user's files, or else the last."""
+    """Returns where the record goes: the outermost root without the user's files, if any."""
     root = base
-    for root, way in roots(base, directory):
-        if not way.parts or not os.path.lexists(root) or _is_adoptable(root, base, directory):
+    for root, subpath in roots(base, directory):
+        if not subpath.parts or not os.path.lexists(root) or _is_adoptable(root, base, directory):
             break
         if (record := current_record(root)) is not None and record.is_created:
             break
@@ -130,7 +133,7 @@ def _take(file: RecordFile, base: Path, directory: TaskDirectory) -> None:
 
 
 def _share(file: RecordFile, directory: TaskDirectory) -> None:
-    """The tasks of one run may share any directory, and runs any that is not exclusive."""
+    """The tasks of one run may share any directory, and runs any that is not per attempt."""
     if not file.try_lock(is_exclusive=False):
         raise in_use_error(file)
     if directory.is_per_attempt and not _is_own(file.read(), directory.use):

@@ -60,7 +60,7 @@ def whole_path(directory: TaskDirectory) -> str:
 
 
 def roots(base: Path, directory: TaskDirectory) -> Iterator[tuple[Path, PurePath]]:
-    """Yields the directories that may have an attempt's record, with the way from each to its own.
+    """Yields the directories that may have an attempt's record, each with the subpath to its own.
 
     In `{id}/{attempt}/src`, all of `{attempt}` belongs to the attempt, unless the user has put
     files there. The last one is the working directory itself.

@@ -1,4 +1,8 @@
-"""Refuses a judge that visibly reads the work of another task, variant, repetition or batch."""
+"""Refuses a judge that visibly reads the work of another task, variant, repetition or batch.
+
+The checks read only the text and the code of the command and the judge. `Ownership` has the paths
+that these name, and a path's `shape` has `*` for each part that is unknown or depends on the task.
+"""
 
 from __future__ import annotations
 

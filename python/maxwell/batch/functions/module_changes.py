@@ -2,6 +2,9 @@
 
 A job imports these modules again. It then repeats only the changes, so that the clients which a
 module creates, and the variables which it reads, are still the job's own.
+
+A `State` describes a value and its parts, in a `fresh` import or in the `current` process. A `Path`
+leads to a value in steps of `(how, key)`, of which the first names its module.
 """
 
 from __future__ import annotations
@@ -111,7 +114,7 @@ class ModuleChanges:
         whole = [_Difference(path, fresh, current)]
         if fresh is None or current is None:
             return whole
-        if first := current.first_path:
+        if first := current.first_path:  # The same object was met at that path before.
             is_stale = any(first[: len(other)] == other for other in self._replaced)
             return whole if is_stale or fresh.first_path != first else []
         if fresh.parts is None or current.parts is None:
@@ -127,7 +130,7 @@ class ModuleChanges:
             found += (one for one in parts if not self._is_internal(one))
         direct = [one.path[-1] for one in found if len(one.path) == len(path) + 1]
         if direct and (isinstance(value_at(path), tuple) or "fixed" in dict(direct)):
-            return whole
+            return whole  # The changed part cannot be assigned.
         return found
 
     def _is_temporary(self, path: Path, fresh: State) -> bool:
@@ -140,7 +143,7 @@ class ModuleChanges:
     def _is_internal(self, difference: _Difference) -> bool:
         """Returns whether only a library's own bookkeeping differs."""
         path, fresh, current = difference
-        is_library, is_hidden = path[0][1] not in self._modules, self._is_hidden(path)
+        is_library, is_hidden = self._is_in_library(path), self._is_hidden(path)
         if fresh is None and _is_cached_property(path):
             return True
         if fresh is None or current is None:
@@ -155,13 +158,15 @@ class ModuleChanges:
         """Returns whether a path leads through a private attribute of a library's object."""
         for length in range(2, len(path)):
             owner = value_at(path[:length])
-            is_own = isinstance(owner, type | FunctionType) or self._is_own_class(owner)
+            is_own = (
+                isinstance(owner, type | FunctionType) or type(owner).__module__ in self._modules
+            )
             if not is_own and is_private(owner, path[length]):
                 return True
         return False
 
-    def _is_own_class(self, value: object) -> bool:
-        return type(value).__module__ in self._modules
+    def _is_in_library(self, path: Path) -> bool:
+        return path[0][1] not in self._modules
 
     def _add(self, difference: _Difference) -> None:
         path, fresh, current = difference
@@ -176,7 +181,7 @@ class ModuleChanges:
             return
         name = _path_text(path)
         subject = f"{self._subject} depends on `{name}`, which has been changed and"
-        is_route = path[0][1] not in self._modules and _ROUTE.fullmatch(str(path[-1][1]))
+        is_route = self._is_in_library(path) and _ROUTE.fullmatch(str(path[-1][1]))
         if is_route and isinstance(value, str):
             hint = "set the provider's variable instead, such as OPENAI_BASE_URL or OPENAI_API_KEY"
             raise ConfigError(f"{subject} would bypass Maxwell's gateway", code="MX1006", hint=hint)
@@ -226,7 +231,7 @@ class ModuleChanges:
         if fresh is not None and fresh.kind != "builtins.NoneType":
             return False
         how, name = path[-1]
-        is_library, is_one_client = path[0][1] not in self._modules, is_client(type(value))
+        is_library, is_one_client = self._is_in_library(path), is_client(type(value))
         if how == "item":
             return is_library or is_one_client
         if is_library and is_one_client:

@@ -73,8 +73,8 @@ class _IteratorError(Exception):
 class FunctionPickler(cloudpickle.Pickler):
     """Notes the modules, functions and random generators that it meets, and stops at a client.
 
-    `subject` starts an error's message, and `environ` has the keys. `replaced` maps the variables
-    whose function the script has replaced to the name of the code that a job finds there.
+    `subject` starts an error's message, and `environ` has the keys. If the script has replaced a
+    function, as in `solver.ask = retry(ask)`, `replaced` maps `solver.ask` to the original's name.
     """
 
     def __init__(
@@ -132,54 +132,51 @@ class FunctionPickler(cloudpickle.Pickler):
                 raise self._refusal(problem, _CLIENT_HINT)
 
     def reducer_override(self, obj: object) -> Any:  # noqa: ANN401 - the protocol of `pickle`
+        """Decides how one object is pickled. `NotImplemented` leaves it to `pickle`."""
         self._latest = obj
-        if is_client(type(obj)):
-            raise _ClientError
-        if type(obj).__module__ in ("builtins", "itertools") and self._is_used_iterator(obj):
-            raise _IteratorError
-        if reduced := _jobs_own(obj):
+        self._refuse_unfit(obj)
+        if reduced := _jobs_own(obj) or _substitute(obj):
             return reduced
-        self._note(obj)
-        if isinstance(obj, _CACHED_FUNCTION) and not _is_importable(obj):
-            return _cached_function(obj)
-        if isinstance(obj, CodeType) and os.path.isfile(obj.co_filename):
-            # cloudpickle may drop the file's name, from which a traceback gets its lines.
-            return marshal.loads, (marshal.dumps(obj, _MARSHAL_VERSION),)
+        _evaluate_annotations(obj)
         base: Any = super()
-        reduced = base.reducer_override(obj)
-        if isinstance(obj, FunctionType):
-            reduced = self._replaced_function(obj) or reduced
-        if isinstance(obj, ModuleType):
-            self.module_names.add(obj.__name__)
-        elif isinstance(obj, FunctionType) and reduced is not NotImplemented:
-            self._functions.append(obj)
-            package = obj.__globals__.get("__package__")
-            self.module_names.update(imported_names(obj.__code__, package))
-        elif reduced is NotImplemented and isinstance(obj, type | FunctionType | _CACHED_FUNCTION):
-            self.module_names.add(str(obj.__module__))
+        reduced = self._replaced_function(obj) or base.reducer_override(obj)
+        self._collect(obj, is_by_name=reduced is NotImplemented)
         return reduced
 
-    def _replaced_function(self, function: FunctionType) -> Any:  # noqa: ANN401
-        """Tells the original from a wrapper with its name, as after `solver.ask = retry(ask)`."""
+    def _refuse_unfit(self, value: object) -> None:
+        kind = type(value)
+        if is_client(kind):
+            raise _ClientError
+        is_iterator = kind.__module__ in ("builtins", "itertools") and hasattr(kind, "__next__")
+        if is_iterator and self._variable_of(value):
+            raise _IteratorError
+
+    def _replaced_function(self, function: object) -> Any:  # noqa: ANN401
+        """Reduces either function that has a name in `replaced`; returns None for all else."""
+        if not isinstance(function, FunctionType):
+            return None
         original = self._replaced.get(f"{function.__module__}.{function.__qualname__}")
         if original is None:
             return None
-        if original == f"{function.__globals__.get('__name__')}.{function.__code__.co_qualname}":
+        written_as = f"{function.__globals__.get('__name__')}.{function.__code__.co_qualname}"
+        if written_as == original:  # A job's fresh import has the original under this name.
             return operator.attrgetter(function.__qualname__), (sys.modules[function.__module__],)
+        # The wrapper has only copied the name, so the pickle must hold its code.
         base: Any = super()
         return base._dynamic_function_reduce(function)
 
-    def _note(self, value: object) -> None:
-        kind = type(value)
-        if issubclass(kind, random.Random) or hasattr(kind, "random_raw"):
+    def _collect(self, value: object, *, is_by_name: bool) -> None:
+        """Notes the modules that a job needs for a value, and any random generator or function."""
+        if issubclass(type(value), random.Random) or hasattr(type(value), "random_raw"):
             self.generators.append(value)
-        elif issubclass(kind, type):
-            # They are computed at their first use, by a function that cloudpickle omits.
-            with suppress(Exception):
-                _ = value.__annotations__
-
-    def _is_used_iterator(self, value: object) -> bool:
-        return hasattr(type(value), "__next__") and bool(self._variable_of(value))
+        if isinstance(value, ModuleType):
+            self.module_names.add(value.__name__)
+        elif isinstance(value, FunctionType) and not is_by_name:
+            self._functions.append(value)
+            package = value.__globals__.get("__package__")
+            self.module_names.update(imported_names(value.__code__, package))
+        elif is_by_name and isinstance(value, type | FunctionType | _CACHED_FUNCTION):
+            self.module_names.add(str(value.__module__))
 
     def _variable_of(self, value: object) -> str:
         """Names the global or closure variable that holds a value; empty if none does directly."""
@@ -211,6 +208,23 @@ def _jobs_own(value: object) -> tuple[object, ...] | None:
         if name in sys.modules and value is getattr(sys.modules[name], attribute):
             return getattr, (sys.modules[name], attribute)
     return None
+
+
+def _substitute(value: object) -> tuple[object, ...] | None:
+    """Reduces an object that cloudpickle would not restore well enough."""
+    if isinstance(value, _CACHED_FUNCTION) and not _is_importable(value):
+        return _cached_function(value)
+    if isinstance(value, CodeType) and os.path.isfile(value.co_filename):
+        # cloudpickle may drop the file's name, from which a traceback gets its lines.
+        return marshal.loads, (marshal.dumps(value, _MARSHAL_VERSION),)
+    return None
+
+
+def _evaluate_annotations(value: object) -> None:
+    """Those of a class are computed at their first use, by a function that cloudpickle omits."""
+    if issubclass(type(value), type):
+        with suppress(Exception):
+            _ = value.__annotations__
 
 
 @functools.lru_cache(maxsize=1_024)

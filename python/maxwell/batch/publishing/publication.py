@@ -1,4 +1,8 @@
-"""Turns each record of a batch into the form that a shared copy or a page has."""
+"""Turns each record of a batch into the form that a shared copy or a page has.
+
+Secrets and the author's paths, which together are the private *terms*, are *masked* in all text.
+Unless the user includes the judge, its columns, output and calls are *withheld*.
+"""
 
 from __future__ import annotations
 

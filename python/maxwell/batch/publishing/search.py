@@ -1,4 +1,8 @@
-"""Finds secrets and paths by their fingerprints, also below layers of encoding."""
+"""Finds secrets and paths by their fingerprints, also below layers of encoding.
+
+A run keeps a secret's *fingerprint*, and not its value: its length, its digest, and an *anchor*,
+which is a short hash of its first bytes. The digest is computed only where the anchor matches.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,9 @@
 The node's state directory is `node/` in the run directory, so that directory is whole at every
 moment. If the command dies, the node kills the batch, bills the replies in flight and stops. If the
 node dies, the run's next node does that. Readers start no node, and only wait for one that stops.
+
+The run's file has a `node_id` from the start of a node until its results are exported. A node is
+*attended* while the command that started it still runs the batch; otherwise it is about to stop.
 """
 
 from __future__ import annotations
@@ -164,7 +167,7 @@ class BatchRun:
             is_elsewhere = bool(self._file.node_id) and not self._state.has_runtime
             self._wait_for_other_command()
             if self._state.is_attended or (is_elsewhere and self._state.is_in_use):
-                self._dir.lock()
+                self._dir.lock()  # It raises the error, unless the run has just become free.
 
     def _reopen(self) -> None:
         """Verifies an earlier run, and prepares it for another node."""
@@ -192,7 +195,7 @@ class BatchRun:
                 code="MX1002",
                 hint="pass the directory of the original run, on the machine that has it",
             )
-        if not os.path.lexists(path / SETTINGS_FILE):
+        if not os.path.lexists(path / SETTINGS_FILE):  # An earlier release made the run.
             self._is_converting = True
             return converted_settings(self._dir, self._file, _NODE_OPTIONS)
         settings = checked_settings(path, self._file)
@@ -201,13 +204,12 @@ class BatchRun:
             if is_signed or (settings.history and not settings.converted_state):
                 _require_own_results(files)
                 return settings
-        if settings.converted_state:  # Its conversion was interrupted.
-            self._is_converting = True
-            if state_digest(self._dir.node) != settings.converted_state:
-                raise changed_run(path, NODE_DIR)
-        else:
+        if not settings.converted_state:
             self._remove_unstarted()
             raise self._never_started()
+        self._is_converting = True  # Its conversion was interrupted.
+        if state_digest(self._dir.node) != settings.converted_state:
+            raise changed_run(path, NODE_DIR)
         return settings
 
     def _begin(self, image_cache_max: str | None) -> RunNodeState:

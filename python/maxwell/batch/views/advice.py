@@ -1,4 +1,8 @@
-"""Advises how to go on with a batch: `resume` for unscored tasks, and `retry` for extra tries."""
+"""Advises how to go on with a batch: `resume` for unscored tasks, and `retry` for extra tries.
+
+A *pilot* runs only the first `tasks_max` tasks, a *pick* only those that help to choose a variant,
+and the *total* is `--total-spend-max`.
+"""
 
 from __future__ import annotations
 
