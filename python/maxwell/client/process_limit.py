@@ -1,4 +1,8 @@
-"""Limits the model calls of the current process: `maxwell.spend_limit()`."""
+"""Limits the model calls of the current process: `maxwell.spend_limit()`.
+
+A block creates a *grant*, which is a token with a dollar limit, on some node. It then points this
+process's provider variables at that node's gateway. A nested block narrows the enclosing grant.
+"""
 
 from __future__ import annotations
 
@@ -176,6 +180,7 @@ def _open_outermost(
     spend_max: str | None,
     options: dict[str, str | None],
 ) -> SpendLimit:
+    """Uses the node that the caller has selected, else the user's own, else a private one."""
     address = find_node(node, grant=grant)
     if spend_max is None and not address.grant:
         raise ConfigError("missing limit", code="MX1003", hint="pass spend_max or a grant")
@@ -188,7 +193,7 @@ def _open_outermost(
         try:
             return _open(stack, address, spend_max, options)
         except MaxwellError as error:
-            if error.code not in {"MX2001", "MX1050"}:
+            if error.code not in {"MX2001", "MX1050"}:  # It is not running, or lacks a key.
                 raise
             stack.close()
             if error.code != "MX2001":

@@ -1,4 +1,7 @@
-"""Completes the submission that a node kept for a batch with its caller's keys and limits."""
+"""Completes the submission that a node kept for a batch with its caller's keys and limits.
+
+A node keeps no secrets after a batch ends. `withheld_env` names the variables that it has dropped.
+"""
 
 from __future__ import annotations
 

@@ -344,46 +344,10 @@ def submission(
         meant = OPTIONS_BY_FLAG_WORD.get(word) or OPTIONS_BY_KEY.get(word)
         hint = choices_hint(meant.term if meant else word, Terms.__optional_keys__)
         raise ConfigError(f"unknown job option {word!r}", code="MX1001", hint=hint)
-    stdin, env = terms.get("stdin"), terms.get("env")
-    directory = os.path.abspath(terms.get("cwd") or ".")
-    process = process_table(terms, _PLAIN_OPTIONS)
-    if isinstance(target, str | os.PathLike):
-        process |= {"module": os.fspath(target), "args": list(terms.get("args", ()))}
-        process.pop("confine", None)  # A module is always sandboxed.
-    else:
-        argv = [*target, *terms.get("args", ())]
-        if not (argv or terms.get("image")):
-            raise ConfigError(
-                "the command is empty", hint='pass an argument list such as ["python", "x.py"]'
-            )
-        process |= {"command": argv, "folder": directory}
-        if is_away:
-            process["folder"], directory = os.fspath(terms.get("cwd") or ""), os.path.abspath(".")
-        if "judge" in process and not is_away:
-            process["judge_folder"] = os.path.abspath(".")
-            is_copied = terms.get("carry") or requests_vm(process)
-            if is_enabled(process, "confine") and not (terms.get("cwd") or is_copied):
-                del process["folder"]  # In a batch, the node gives each attempt its own.
-        is_isolated = is_enabled(process, "confine") or "image" in process
-        if not (is_away or terms.get("carry") or is_isolated):
-            process["env_only"] = True
-            env = utf8_variables(os.environ if env is None else env)
-    if env:
-        process["env"] = dict(env)
-    if isinstance(stdin, str):
-        process["stdin"] = stdin
+    process, directory = _process_of(target, terms, is_away=is_away)
     has_default_parallel = False
     count, tasks = terms.get("count"), _task_list(terms)
-    if tasks is None and terms.get("vary"):
-        hint = "pass `tasks`; for repetitions, use `repeat` instead of `count`"
-        raise ConfigError("vary: requires tasks", code="MX1009", hint=hint)
-    if tasks is None and terms.get("repeat") is not None:
-        hint = "pass `tasks`, or use `count` to run one command several times"
-        raise ConfigError("repeat: requires tasks", code="MX1009", hint=hint)
-    if terms.get("pick") is not None or terms.get("pick_margin") is not None:
-        from maxwell.records.pick_options import check_pick_values
-
-        check_pick_values(terms.get("pick"), terms.get("pick_margin"))  # JSON would drop a NaN.
+    _check_batch_options(terms)
     if tasks is not None and count is None:
         count = process["count"] = len(tasks.rows)
     if count is not None and "parallel" not in process:
@@ -408,7 +372,7 @@ def submission(
         process=process,
         inputs=inputs,
         folder=directory,
-        attach=stdin == PIPE,
+        attach=terms.get("stdin") == PIPE,
         carry=bool(terms.get("carry")),
         carried=carried,
         masked_files=list(terms.get("masked_files", ())),
@@ -425,6 +389,54 @@ def submission(
     from maxwell.client.task_lists.answer_keys import with_hidden_keys
 
     return with_hidden_keys(work)
+
+
+def _process_of(
+    target: str | os.PathLike[str] | Sequence[str], terms: Terms, *, is_away: bool
+) -> tuple[dict[str, object], str]:
+    """Returns a job's `[[process]]` table, and the local directory at which its paths start."""
+    stdin, env = terms.get("stdin"), terms.get("env")
+    directory = os.path.abspath(terms.get("cwd") or ".")
+    process = process_table(terms, _PLAIN_OPTIONS)
+    if isinstance(target, str | os.PathLike):
+        process |= {"module": os.fspath(target), "args": list(terms.get("args", ()))}
+        process.pop("confine", None)  # A module is always sandboxed.
+    else:
+        argv = [*target, *terms.get("args", ())]
+        if not (argv or terms.get("image")):
+            raise ConfigError(
+                "the command is empty", hint='pass an argument list such as ["python", "x.py"]'
+            )
+        process |= {"command": argv, "folder": directory}
+        if is_away:  # `cwd` is a path on the node.
+            process["folder"], directory = os.fspath(terms.get("cwd") or ""), os.path.abspath(".")
+        if "judge" in process and not is_away:
+            process["judge_folder"] = os.path.abspath(".")
+            is_copied = terms.get("carry") or requests_vm(process)
+            if is_enabled(process, "confine") and not (terms.get("cwd") or is_copied):
+                del process["folder"]  # In a batch, the node gives each attempt its own.
+        is_isolated = is_enabled(process, "confine") or "image" in process
+        if not (is_away or terms.get("carry") or is_isolated):
+            process["env_only"] = True  # It gets the caller's environment, and not the node's.
+            env = utf8_variables(os.environ if env is None else env)
+    if env:
+        process["env"] = dict(env)
+    if isinstance(stdin, str):
+        process["stdin"] = stdin
+    return process, directory
+
+
+def _check_batch_options(terms: Terms) -> None:
+    if terms.get("tasks") is None and terms.get("vary"):
+        hint = "pass `tasks`; for repetitions, use `repeat` instead of `count`"
+        raise ConfigError("vary: requires tasks", code="MX1009", hint=hint)
+    if terms.get("tasks") is None and terms.get("repeat") is not None:
+        hint = "pass `tasks`, or use `count` to run one command several times"
+        raise ConfigError("repeat: requires tasks", code="MX1009", hint=hint)
+    if terms.get("pick") is not None or terms.get("pick_margin") is not None:
+        from maxwell.records.pick_options import check_pick_values
+
+        check_pick_values(terms.get("pick"), terms.get("pick_margin"))  # JSON would drop a NaN.
 
 
 def _with_repeat_field(tasks: TaskList) -> TaskList:

@@ -174,7 +174,7 @@ def parse_fleet(
     )
     if use == "node":
         check_node_file(top, tables, rewards)
-    elif top.raw("process") in ([], ()) if top.has("process") else not top.misspelt("process"):
+    elif _lacks_processes(top):
         top.report_error(
             None,
             "no processes defined",
@@ -213,6 +213,11 @@ def parse_fleet(
     errors.raise_if_any()
     validator.check_limits(cpu_count)
     return fleet
+
+
+def _lacks_processes(top: Table) -> bool:
+    """A misspelt `[[process]]` does not count, because it has been reported as an unknown key."""
+    return top.raw("process") in ([], ()) if top.has("process") else not top.misspelt("process")
 
 
 def _read_sponsor(table: Table, rewards: Mapping[str, Sequence[RewardConfig]]) -> SponsorConfig:

@@ -2,6 +2,9 @@
 
 In a shell script, a placeholder becomes a quoted reference to its variable. No quoting protects
 a value in the code of another interpreter, so only a value that needs none may go there.
+
+A `Place` is a placeholder in a script. Its `quoting` is the token that opened the construct around
+it, such as `<<'` for a quoted here-document. It has `code` if another interpreter parses it later.
 """
 
 from __future__ import annotations

@@ -120,7 +120,10 @@ def _declaration_and_header(text: Text) -> tuple[str, str]:
 
 
 def text_records(text: Text, name: str, suffix: str, reading: Reading) -> Iterator[Row]:
-    """Yields the CSV or TSV records that have a value."""
+    """Yields the CSV or TSV records that have a value.
+
+    A TSV file is *plain* if its quotes are ordinary characters, which only its content can show.
+    """
     declared, header = _declaration_and_header(text)
     skipped = list(islice(text.find_all(_LINE), 1 if declared else 0))
     number = 1 + "".join(skipped).count("\n")

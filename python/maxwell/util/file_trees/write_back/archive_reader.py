@@ -1,4 +1,4 @@
-"""Feeds a tar archive to a `WriteBack`.
+"""Feeds a tar archive to a `WriteBack`, which applies a job's changes to a host directory.
 
 `TarFile.extractall` is unsuitable: its `data` filter rejects the absolute symlinks of a virtual
 environment, it blocks on a FIFO at the destination, and a failed write truncates the old file.

@@ -4,6 +4,9 @@ No symlink is followed, and each file is replaced atomically. Deletions wait for
 change set, so a renamed file always exists under at least one name. If the host has also changed or
 deleted an entry, or the job's version may be damaged, the host's state stays and the job's version
 is saved as `NAME.SUFFIX`.
+
+A *change set* is the changes up to a `commit`. The *baseline* has a `Fingerprint` of each entry
+that the job has received or sent, so a host entry that matches none was changed by someone else.
 """
 
 from __future__ import annotations

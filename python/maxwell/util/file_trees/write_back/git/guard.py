@@ -39,6 +39,7 @@ class _Location(NamedTuple):
     directory: str
     inner: str
     is_new: bool
+    """Whether the job has created that repository."""
 
 
 class GitGuard:
@@ -76,18 +77,18 @@ class GitGuard:
             self._role(directory)
 
     def refusal(self, path: str, kind: int) -> Refusal | None:
-        """See `PathFilter.refusal`."""
+        """Returns why an entry must not be written. `kind` is its file type, or 0 to delete it."""
         found = self._locate(path, kind)
         if not isinstance(found, _Location):
             return found
         inner = found.inner
-        if not inner:
+        if not inner:  # The git directory itself.
             is_allowed = kind == stat.S_IFDIR or (found.is_new and not kind)
         elif kind:
             is_allowed = layout.is_history(inner, kind) or (
                 found.is_new and layout.is_template(inner, kind)
             )
-        else:
+        else:  # A deletion must leave the names by which git recognises a repository.
             is_allowed = found.is_new or (
                 inner.lower() not in layout.SIGNATURE_NAMES
                 and any(layout.is_history(inner, old) for old in (stat.S_IFREG, stat.S_IFDIR))
