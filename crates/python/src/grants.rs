@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use biscuit_auth::builder::{Algorithm, AuthorizerBuilder, BiscuitBuilder, BlockBuilder};
 use biscuit_auth::error::Token as TokenError;
-use biscuit_auth::{AuthorizerLimits, PrivateKey, PublicKey, UnverifiedBiscuit};
+use biscuit_auth::{
+    AuthorizerLimits, DeserializationLimits, PrivateKey, PublicKey, UnverifiedBiscuit,
+};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
@@ -35,7 +37,12 @@ impl Biscuit {
     fn new(py: Python<'_>, text: &str, public_key: &[u8]) -> PyResult<Self> {
         call(py, || {
             let root = PublicKey::from_bytes(public_key, Algorithm::Ed25519)?;
-            biscuit_auth::Biscuit::from_base64(text, root).map(Self)
+            // A signature names its block's account, and an ECDSA signature has two forms.
+            let limits = DeserializationLimits {
+                allowed_internal_signing_algorithms: Some([Algorithm::Ed25519].into()),
+                ..DeserializationLimits::allow_everything()
+            };
+            biscuit_auth::Biscuit::from_base64_with_limits(text, root, &limits).map(Self)
         })
     }
 
@@ -53,8 +60,7 @@ impl Biscuit {
     }
 
     fn signatures(&self) -> Vec<Vec<u8>> {
-        // The other forms of ECDSA signatures follow those of the blocks.
-        self.0.revocation_identifiers().into_iter().take(self.0.block_count()).collect()
+        self.0.revocation_identifiers()
     }
 
     fn block_source(&self, py: Python<'_>, index: usize) -> PyResult<String> {

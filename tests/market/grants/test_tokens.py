@@ -13,9 +13,13 @@ import subprocess
 import sys
 
 import pytest
-from biscuit_auth import Biscuit, BlockBuilder, PublicKey
+from biscuit_auth import Algorithm, Biscuit, BlockBuilder, PublicKey
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from maxwell.errors import ConfigError, GrantError
+from maxwell.market.grants.datalog.decode import _Message
 from maxwell.market.grants.token import (
     BLOCKS_MAX,
     GrantIssuer,
@@ -219,3 +223,27 @@ def test_modules_are_named_by_digest() -> None:
         read_modules(["agent.wasm"])
     with pytest.raises(ConfigError, match="maximum 16"):
         read_modules([A] * 17)
+
+
+def test_token_with_an_ecdsa_key_is_rejected() -> None:
+    """An ECDSA signature has two forms, and each would be a sub-grant with its own usage."""
+
+    def field(number, value):
+        size = [len(value)] if len(value) < 128 else [len(value) & 127 | 128, len(value) >> 7]
+        return bytes([number << 3 | 2, *size]) + value
+
+    root = grant()
+    parent = _Message(base64.urlsafe_b64decode(root))
+    signer = Ed25519PrivateKey.from_private_bytes(parent.child(4).single(1, bytes))
+    child = _Message(base64.urlsafe_b64decode(narrow(root, Terms(energy_uj=5))))
+    content = child.child(3).single(1, bytes)
+    secret = ec.generate_private_key(ec.SECP256R1())
+    point = secret.public_key().public_bytes(Encoding.X962, PublicFormat.CompressedPoint)
+    signature = signer.sign(content + (1).to_bytes(4, "little") + point)
+    block = field(1, content) + field(2, b"\x08\x01" + field(2, point)) + field(3, signature)
+    proof = field(1, secret.private_numbers().private_value.to_bytes(32))
+    data = field(2, parent.single(2, bytes)) + field(3, block) + field(4, proof)
+    token = base64.urlsafe_b64encode(data).decode()
+    Biscuit.from_base64(token, PublicKey.from_bytes(bytes.fromhex(MINT.name), Algorithm.Ed25519))
+    with pytest.raises(GrantError, match="invalid grant signature"):
+        read_grant(token)
