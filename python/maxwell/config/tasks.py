@@ -355,7 +355,7 @@ def resolve_directory(base: Path, relative: str) -> Path:
     try:
         path = (base / relative).resolve()
         is_inside = path.is_relative_to(base.resolve())
-    except (OSError, RuntimeError) as error:  # The latter is a loop of links.
+    except OSError as error:
         raise ConfigError(f"cannot create {relative[:80]!r}: {error}", code="MX1015") from error
     if not is_inside:
         raise ConfigError(f"{relative[:80]!r} leads out of {base}", code="MX1015")

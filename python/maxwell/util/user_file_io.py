@@ -293,6 +293,15 @@ def _source_extents(source: Source) -> list[tuple[int, int]]:
         return list(fdio.data_extents(content.fileno(), 0, source.stat().st_size))
 
 
+def is_present(path: Path) -> bool:
+    """Like `Path.exists`, but raises `OSError` where a closed directory hides the answer."""
+    try:
+        path.stat()
+    except FileNotFoundError, NotADirectoryError:
+        return False
+    return True
+
+
 def _write_all(descriptor: int, data: bytes) -> None:
     rest = memoryview(data)
     while rest:

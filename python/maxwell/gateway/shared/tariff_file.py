@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from decimal import Decimal
 from pathlib import Path
 from typing import Final, cast
@@ -23,6 +24,7 @@ from maxwell.gateway.shared.billing_ipc import TariffEntry
 from maxwell.gateway.shared.providers import PROVIDERS
 from maxwell.gateway.shared.rate_limit_ipc import DIMENSIONS, StatedLimits
 from maxwell.units import parse_cost_microusd
+from maxwell.util.user_file_io import is_present
 
 VARIABLE: Final = "MAXWELL_TARIFF"
 MODELS_MAX: Final = 4_096
@@ -71,8 +73,9 @@ def read_tariff_file(
     Raises:
         ConfigError: MX1001 to MX1006, naming the file, model and key.
     """
-    if not wanted and not file.exists():
-        return {}
+    with suppress(OSError):  # Reading the file reports it.
+        if not wanted and not is_present(file):
+            return {}
     data, text = read_toml(
         file,
         what="tariff",

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.errors import ConfigError
 from maxwell.util.clock import SYSTEM_CLOCK
-from maxwell.util.user_file_io import put_file, read_file
+from maxwell.util.user_file_io import is_present, put_file, read_file
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -46,7 +46,7 @@ def self_signed_certificate(directory: Path, names: Sequence[str]) -> Certificat
     """
     path, key = directory / CERTIFICATE_FILE, directory / KEY_FILE
     try:
-        if not (path.exists() and key.exists()):
+        if not (is_present(path) and is_present(key)):
             _generate(path, key, names)
         # A key copied into place may be world-readable.
         key.chmod(0o600)

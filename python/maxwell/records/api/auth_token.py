@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
-from maxwell.util.user_file_io import put_file
+from maxwell.util.user_file_io import is_present, put_file
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -27,7 +27,7 @@ def load_or_create_token(path: Path) -> str:
         ConfigError: MX1000 if the file is inaccessible or its token is invalid.
     """
     try:
-        if not path.exists():
+        if not is_present(path):
             put_file(path, f"{secrets.token_urlsafe(TOKEN_BYTES)}\n".encode(), secret=True)
         with suppress(PermissionError):  # The file may be a read-only secret of another user.
             path.chmod(0o600)

@@ -54,6 +54,7 @@ from maxwell.runtimes.command.supervisor_protocol import (
 from maxwell.util.cache_dir import cache_dir
 from maxwell.util.path_text import as_path, real_path
 from maxwell.util.price_directory import price_directory
+from maxwell.util.user_file_io import is_present
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -243,7 +244,7 @@ def _hide_judge_files(mounts: MountPlan, paths: Sequence[Path]) -> None:
     for path in paths:
         if path.is_dir():
             mounts.conceal(path)
-        elif mounts.is_visible(path) and path.exists():
+        elif mounts.is_visible(path) and is_present(path):
             mounts.replace(path, b"# Hidden by maxwell --judge-only.\n")
 
 
