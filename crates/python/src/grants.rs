@@ -38,10 +38,8 @@ impl Biscuit {
         call(py, || {
             let root = PublicKey::from_bytes(public_key, Algorithm::Ed25519)?;
             // A signature names its block's account, and an ECDSA signature has two forms.
-            let limits = DeserializationLimits {
-                allowed_internal_signing_algorithms: Some([Algorithm::Ed25519].into()),
-                ..DeserializationLimits::allow_everything()
-            };
+            let mut limits = DeserializationLimits::allow_everything();
+            limits.allowed_internal_signing_algorithms = Some([Algorithm::Ed25519].into());
             biscuit_auth::Biscuit::from_base64_with_limits(text, root, &limits).map(Self)
         })
     }
