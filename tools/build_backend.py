@@ -72,8 +72,8 @@ def build_programs() -> None:
 def build_sdist(sdist_directory: str, config_settings: Mapping[str, object] | None = None) -> str:
     """Builds the source distribution, with the complete Cargo workspace.
 
-    Maturin removes the executables from the workspace's members, because the Python module does not
-    depend on them. Cargo could then neither build them nor accept `Cargo.lock`.
+    Maturin removes the executables from the workspace and its lock file, because the Python module
+    does not depend on them. Cargo could then not build them.
     """
     name: str = maturin.build_sdist(sdist_directory, config_settings)
     path = Path(sdist_directory, name)
@@ -83,8 +83,8 @@ def build_sdist(sdist_directory: str, config_settings: Mapping[str, object] | No
     ):
         for member in original:
             content = original.extractfile(member) if member.isfile() else None
-            if member.name.partition("/")[2] == "Cargo.toml":
-                manifest = (REPOSITORY / "Cargo.toml").read_bytes()
+            if (file := member.name.partition("/")[2]) in ("Cargo.toml", "Cargo.lock"):
+                manifest = (REPOSITORY / file).read_bytes()
                 member.size, content = len(manifest), io.BytesIO(manifest)
             patched.addfile(member, content)
     return name
