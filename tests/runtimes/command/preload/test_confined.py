@@ -22,13 +22,18 @@ STATE = """
 import os, resource, signal, socket, sys
 def lines(path, *starts):
     return [line for line in open(path) if line.startswith(starts)]
+def is_running(pid):  # Init may not have reaped a fork's first parent yet.
+    try:
+        return not lines(f"/proc/{pid}/status", "State:\\tZ", "State:\\tX")
+    except (FileNotFoundError, ProcessLookupError):
+        return False
 def is_private(name):
     return os.readlink(f"/proc/self/ns/{name}") != os.environ[f"HOST_{name}"]
 print(lines("/proc/self/status", "Cap", "Seccomp", "NoNew", "Uid", "Gid", "Umask", "SigBlk", "THP"))
 print([line.split()[3:6] for line in open("/proc/self/mountinfo") if "/maxwell/" not in line])
 print([is_private(name) for name in "cgroup ipc mnt net pid user uts".split()])
 print(os.listdir("/proc/self/fd"), os.getppid(), os.getpgrp() == os.getpid(), os.getcwd())
-print(len([name for name in os.listdir("/proc") if name.isdigit()]), socket.if_nameindex())
+print(sum(map(is_running, filter(str.isdigit, os.listdir("/proc")))), socket.if_nameindex())
 print(open("/proc/self/limits").read(), open("/proc/self/cgroup").read(), sys.path)
 print(sorted(os.environ), os.environ["PWD"], len(os.sched_getaffinity(0)))
 print(open("/proc/self/oom_score_adj").read(), os.setpgrp())
