@@ -87,6 +87,18 @@ def test_standard_library_is_shared(project):
     assert run(project) == ["True", "False", "False", "False"]
 
 
+@pytest.mark.tier("ci")
+def test_shared_dotenv_gives_no_real_key_under_a_dollar_limit(project):
+    project.borrow("dotenv")
+    project.install("openai.py", "import dotenv")
+    project.write("agent.py", "import openai; print(openai.dotenv.dotenv_values())")
+    project.write(".env", "OPENAI_API_KEY=real")
+    terms = {"total_spend_max": "1USD", "env": {"OPENAI_API_KEY": "real"}}
+    results = project.run(preload=None, **terms)
+    assert project.shared("openai") == SHARED
+    assert all("OPENAI_API_KEY" in one.stdout and "'real'" not in one.stdout for one in results)
+
+
 def test_judge_shares_under_a_dollar_limit(project):
     project.install("openai.py")
     project.write("judge.py", "import openai")

@@ -31,7 +31,7 @@ def install() -> None:
 
     setattr(kind, "__setitem__", assign_unless_kept)  # noqa: B010 - a method cannot be assigned
     if "dotenv.main" in sys.modules:
-        _guard_dotenv(sys.modules["dotenv.main"])
+        guard_dotenv(sys.modules["dotenv.main"])
     else:
         sys.meta_path.insert(0, _DotenvFinder())
 
@@ -52,13 +52,13 @@ class _DotenvFinder:
             def execute_and_guard(module: "ModuleType") -> None:
                 execute(module)
                 if module.__name__ == name:  # The modules of an archive share their loader.
-                    _guard_dotenv(module)
+                    guard_dotenv(module)
 
             spec.loader.exec_module = execute_and_guard
         return spec
 
 
-def _guard_dotenv(module: "ModuleType") -> None:
+def guard_dotenv(module: "ModuleType") -> None:
     """Replaces the method from which `load_dotenv` and `dotenv_values` take a file's values."""
     if not hasattr(module, "DotEnv"):  # It is another package of that name.
         return

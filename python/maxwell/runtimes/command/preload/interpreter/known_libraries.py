@@ -54,7 +54,7 @@ HARMLESS: Final[dict[Action, tuple[str, ...]]] = {
 }
 """For each action that keeps an import from being shared, the modules that may take it anyway."""
 
-HARMLESS_FINDERS: Final = ("_pytest", "importlib_metadata", "six")
+HARMLESS_FINDERS: Final = ("_pytest", "importlib_metadata", "maxwell_env_guard", "six")
 """Packages whose import hooks have no effect on other libraries' behaviour."""
 
 SHORT_THREADS: Final = ("litellm-model-cost-map-refresh",)

@@ -52,6 +52,11 @@ class TaskImports:
         self._first_variables = dict(os.environb)
         intercept_imports(self._around)
 
+    def shared_module(self, name: str) -> object | None:
+        """Returns the shared copy of a module, without revealing it to the task."""
+        shared = self._shared.by_module.get(name)
+        return shared.modules.get(name) if shared else None
+
     def report(self, *message: object) -> None:
         """Sends the engine a message. A lost one costs only time."""
         with suppress(OSError), closing(socket(AF_UNIX, SOCK_DGRAM)) as sender:

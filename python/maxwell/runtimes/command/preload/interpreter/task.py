@@ -74,7 +74,7 @@ class FreshInterpreter:
         """Runs the task's program, and returns what `exit_code_of` makes of its end."""
         try:
             self._set_up(task)
-            _install_env_guard()
+            _install_env_guard(imports)
             for name in users_modules(self._reserved):
                 _start_ordinarily(task, imports, f"it has its own module {name}")
             program = _load_program(task, sys.modules["__main__"])
@@ -91,7 +91,7 @@ class FreshInterpreter:
         return exit_code_of(ending)
 
 
-def _install_env_guard() -> None:
+def _install_env_guard(imports: TaskImports) -> None:
     """Does the work of the `sitecustomize` in the gateway's `env_guard`, if the task has that."""
     for directory in [entry for entry in sys.path if entry.endswith("/bypass/env_guard")]:
         sys.path.remove(directory)
@@ -99,6 +99,8 @@ def _install_env_guard() -> None:
         path = os.path.join(directory, f"{guard.__name__}.py")
         SourceFileLoader(guard.__name__, path).exec_module(guard)
         guard.install()
+        if dotenv := imports.shared_module("dotenv.main"):  # The guard's finder never sees it.
+            guard.guard_dotenv(dotenv)
 
 
 def _reopen(stream: Any) -> None:  # noqa: ANN401
