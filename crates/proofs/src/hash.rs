@@ -81,8 +81,8 @@ impl<'a> BatchHasher<'a> {
                 block[..rest].copy_from_slice(&part[width - rest..]);
                 let mut chaining = words(value);
                 self.platform.compress_in_place(&mut chaining, &block, rest as u8, index, flags);
-                for (bytes, word) in value.chunks_exact_mut(4).zip(chaining) {
-                    bytes.copy_from_slice(&word.to_le_bytes());
+                for (bytes, word) in value.as_chunks_mut().0.iter_mut().zip(chaining) {
+                    *bytes = word.to_le_bytes();
                 }
             }
         }

@@ -211,7 +211,7 @@ impl<E: Extension> WithSimd for Fold<'_, E> {
                 (PackedExtension::load(values, 0, 2), PackedExtension::load(values, 1, 2));
             low.plus(x.times(high.minus(low))).store(out);
         }
-        for (out, pair) in rest.iter_mut().zip(self.values[done..].chunks_exact(2)) {
+        for (out, pair) in rest.iter_mut().zip(self.values[done..].as_chunks::<2>().0) {
             *out = pair[0] + self.x * (pair[1] - pair[0]);
         }
     }
@@ -255,7 +255,7 @@ impl<E: Extension> WithSimd for InnerProduct<'_, E> {
     fn with_simd<S: Simd>(self, _: S) -> E {
         let mut sum = PackedExtension::zero();
         let whole = self.0.len().min(self.1.len()) / WIDTH * WIDTH;
-        for (a, b) in self.0.chunks_exact(WIDTH).zip(self.1.chunks_exact(WIDTH)) {
+        for (a, b) in self.0.as_chunks::<WIDTH>().0.iter().zip(self.1.as_chunks::<WIDTH>().0) {
             sum = sum.plus(PackedExtension::load(a, 0, 1).times(PackedExtension::load(b, 0, 1)));
         }
         let rest = self.0[whole..].iter().zip(&self.1[whole..]).map(|(a, b)| *a * *b);
@@ -272,7 +272,8 @@ impl<E: Extension> WithSimd for ProductRound<'_, E> {
     #[inline(always)]
     fn with_simd<S: Simd>(self, _: S) -> [E; 2] {
         let mut sums = [PackedExtension::zero(); 2];
-        for (a, b) in self.0.chunks_exact(2 * WIDTH).zip(self.1.chunks_exact(2 * WIDTH)) {
+        let [left, right] = [self.0, self.1].map(|side| side.as_chunks::<{ 2 * WIDTH }>().0);
+        for (a, b) in left.iter().zip(right) {
             let (a0, a1) = (PackedExtension::load(a, 0, 2), PackedExtension::load(a, 1, 2));
             let (b0, b1) = (PackedExtension::load(b, 0, 2), PackedExtension::load(b, 1, 2));
             sums[0] = sums[0].plus(a0.times(b0));

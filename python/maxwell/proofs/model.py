@@ -414,7 +414,7 @@ def _op_from_json(entry: object) -> tuple[Op, int]:
     kind = cast("dict[str, object]", entry).get("op") if isinstance(entry, dict) else None
     if not isinstance(kind, str) or kind not in _KEYS:
         raise ValueError(f"unknown operation {kind!r}")
-    op_fields = _fields(entry, _KEYS[kind])
+    op_fields = _fields(cast("object", entry), _KEYS[kind])
     requant = Requant(
         _ints(op_fields["multipliers"]), _int(op_fields["shift"]), _int(op_fields["table"])
     )

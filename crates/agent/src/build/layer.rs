@@ -41,7 +41,8 @@ pub(super) fn write_next(output: impl Write) -> io::Result<()> {
     let changes = scan()?;
     let record = if_exists(fs::read(RECORD))?.unwrap_or_default();
     let fields: Vec<_> = record.split(|&byte| byte == 0).map(OsStr::from_bytes).collect();
-    let earlier = fields.chunks_exact(2).map(|x| (x[0].into(), x[1].to_string_lossy().into()));
+    let earlier =
+        fields.as_chunks::<2>().0.iter().map(|x| (x[0].into(), x[1].to_string_lossy().into()));
     write(&changes, &earlier.collect(), output)?;
     let mut record = Vec::new();
     for (path, change) in &changes {

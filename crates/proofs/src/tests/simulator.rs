@@ -72,7 +72,7 @@ impl Simulator {
 
     fn digest(&mut self) -> Digest {
         let mut digest = [0; 32];
-        for word in digest.chunks_exact_mut(8) {
+        for word in digest.as_chunks_mut::<8>().0 {
             word.copy_from_slice(&self.rng.next().to_le_bytes());
         }
         digest

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.node.replication.replica import Replica
     from maxwell.node.storage.task_store import BatchRecord
-    from maxwell.node.storage.usage import UsageRow
+    from maxwell.records.api.daily_usage import UsageRow
 
 
 def drop_uncharged_calls(base: Replica, theirs: Replica) -> None:

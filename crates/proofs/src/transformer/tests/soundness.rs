@@ -280,7 +280,7 @@ fn later_token_of_a_tie_is_rejected() {
     // Each odd token has the same logit as its predecessor.
     let prover = edited_prover(one_layer(llama()), |name, values| {
         if name == "head" {
-            values.chunks_exact_mut(24).for_each(|pair| pair.copy_within(..12, 12));
+            values.as_chunks_mut::<24>().0.iter_mut().for_each(|pair| pair.copy_within(..12, 12));
             values[36 * 12..].fill(0);
         }
     });
