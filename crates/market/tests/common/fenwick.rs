@@ -35,7 +35,7 @@ impl Fenwick {
         let mut i = index + 1;
         while i < self.tree.len() {
             self.tree[i] = self.tree[i].wrapping_add(delta);
-            i += i & i.wrapping_neg();
+            i += i.isolate_lowest_one();
         }
     }
 

@@ -24,7 +24,7 @@ struct Flow {
 impl Flow {
     fn poll_entry(&self, source: &OwnedFd, target: &OwnedFd) -> libc::pollfd {
         if self.has_ended || self.unsent.is_empty() {
-            return readable(Some(source).filter(|_| !self.has_ended));
+            return readable((!self.has_ended).then_some(source));
         }
         libc::pollfd { fd: target.as_raw_fd(), events: libc::POLLOUT, revents: 0 }
     }
@@ -77,7 +77,7 @@ impl GatewayRelay {
     /// Adds an entry for the listener, and two for each connection.
     pub(super) fn add_poll_entries(&self, entries: &mut Vec<libc::pollfd>) {
         let has_room = self.connections.len() < CONNECTIONS_MAX;
-        entries.push(readable(Some(&self.listener).filter(|_| has_room)));
+        entries.push(readable(has_room.then_some(&self.listener)));
         for Connection { sockets: [client, server], flows: [request, reply] } in &self.connections {
             entries.extend([request.poll_entry(client, server), reply.poll_entry(server, client)]);
         }

@@ -126,7 +126,7 @@ impl Proxy {
         loop {
             // Init's socket is writable only while it is mostly empty, which leaves room for signals.
             let has_room = sockets::is_writable(&self.control);
-            let mut control = readable(Some(&self.control).filter(|_| self.is_connected));
+            let mut control = readable(self.is_connected.then_some(&self.control));
             control.events |= if has_room { 0 } else { libc::POLLOUT };
             let listener = self.exec_listener.as_ref().filter(|_| self.has_started && has_room);
             let [event, signal, exec] =
