@@ -8,10 +8,9 @@ The output is byte-for-byte reproducible for a given matplotlib version.
 
 from __future__ import annotations
 
-from io import BytesIO
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Final
 
-from maxwell.views.price_plot import COLOURS, FAINT, GRID, INK, STYLE
+from maxwell.views.price_plot import COLOURS, FAINT, GRID, INK, as_svg, drawing
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -26,20 +25,12 @@ MARKERS: Final = ("o", "s", "^", "D", "v", "P")
 
 def figure_svg(sweep: Sweep) -> bytes:
     """Renders a sweep as SVG: efficiency ratios on the left, energy shares on the right."""
-    import matplotlib as mpl
-    from matplotlib.backends.backend_svg import FigureCanvasSVG
-    from matplotlib.figure import Figure
-
-    with mpl.rc_context(cast("dict[Any, Any]", STYLE)):
-        figure = Figure(figsize=(WIDTH_IN, HEIGHT_IN))
-        FigureCanvasSVG(figure)
+    with drawing(WIDTH_IN, HEIGHT_IN) as figure:
         grid = figure.add_gridspec(1, 2, **MARGINS)
         rows = _main_rows(sweep)
         _draw_ratios(figure.add_subplot(grid[0]), rows)
         _draw_shares(figure.add_subplot(grid[1]), rows)
-        buffer = BytesIO()
-        figure.savefig(buffer, format="svg", metadata={"Date": None, "Creator": "Maxwell"})
-    return buffer.getvalue()
+        return as_svg(figure)
 
 
 def _main_rows(sweep: Sweep) -> list[Row]:

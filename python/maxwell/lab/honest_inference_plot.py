@@ -8,11 +8,10 @@ The output is byte-for-byte reproducible for a given matplotlib version.
 
 from __future__ import annotations
 
-from io import BytesIO
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Final
 
 from maxwell.lab.honest_inference_experiment import KINDS
-from maxwell.views.price_plot import COLOURS, FAINT, STYLE
+from maxwell.views.price_plot import COLOURS, FAINT, as_svg, drawing
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -27,19 +26,11 @@ _J: Final = 1e6
 
 def figure_svg(result: ThinkerVsMiner) -> bytes:
     """Renders an SVG with balances on the left and the energy breakdown on the right."""
-    import matplotlib as mpl
-    from matplotlib.backends.backend_svg import FigureCanvasSVG
-    from matplotlib.figure import Figure
-
-    with mpl.rc_context(cast("dict[Any, Any]", STYLE)):
-        figure = Figure(figsize=(WIDTH_IN, HEIGHT_IN))
-        FigureCanvasSVG(figure)
+    with drawing(WIDTH_IN, HEIGHT_IN) as figure:
         grid = figure.add_gridspec(1, 2, **MARGINS)
         _draw_purses(figure.add_subplot(grid[0]), result)
         _draw_joules(figure.add_subplot(grid[1]), result)
-        buffer = BytesIO()
-        figure.savefig(buffer, format="svg", metadata={"Date": None, "Creator": "Maxwell"})
-    return buffer.getvalue()
+        return as_svg(figure)
 
 
 def _draw_purses(axes: Axes, result: ThinkerVsMiner) -> None:

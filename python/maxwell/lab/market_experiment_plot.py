@@ -8,11 +8,10 @@ The output is reproducible for a given matplotlib version.
 
 from __future__ import annotations
 
-from io import BytesIO
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Final
 
 from maxwell.lab.market_experiment_report import format_figure
-from maxwell.views.price_plot import COLOURS, GRID, STYLE
+from maxwell.views.price_plot import COLOURS, GRID, as_svg, drawing
 
 if TYPE_CHECKING:
     from maxwell.lab.market_experiment_report import Finding
@@ -23,15 +22,9 @@ ROW_IN: Final = 0.3
 
 def figure_svg(finding: Finding) -> bytes:
     """Renders an experiment's result as SVG bar charts."""
-    import matplotlib as mpl
-    from matplotlib.backends.backend_svg import FigureCanvasSVG
-    from matplotlib.figure import Figure
-
     drawn = [number for number, column in enumerate(finding.columns) if column.drawn]
     names = [row.name for row in finding.rows]
-    with mpl.rc_context(cast("dict[Any, Any]", STYLE)):
-        figure = Figure(figsize=(WIDTH_IN, 0.9 + ROW_IN * len(names)), layout="constrained")
-        FigureCanvasSVG(figure)
+    with drawing(WIDTH_IN, 0.9 + ROW_IN * len(names), layout="constrained") as figure:
         panels = figure.subplots(1, len(drawn), sharey=True, squeeze=False)[0]
         for place, (axes, number) in enumerate(zip(panels, drawn, strict=True)):
             values = [row.figures[number] or 0.0 for row in finding.rows]
@@ -45,9 +38,7 @@ def figure_svg(finding: Finding) -> bytes:
             axes.grid(axis="x", color=GRID, linewidth=0.7)
             axes.set_axisbelow(True)
         panels[0].invert_yaxis()
-        buffer = BytesIO()
-        figure.savefig(buffer, format="svg", metadata={"Date": None, "Creator": "Maxwell"})
-    return buffer.getvalue()
+        return as_svg(figure)
 
 
 def _error_bars(finding: Finding, column: int, values: list[float]) -> list[list[float]] | None:

@@ -5,8 +5,7 @@
 
 from __future__ import annotations
 
-from io import BytesIO
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from maxwell.race.result import RaceResult
@@ -17,18 +16,12 @@ LOG_SCALE_RATIO: Final = 20
 
 def race_svg(result: RaceResult) -> bytes:
     """Renders a race that has at least one value. Each colour is a trial that held the lead."""
-    import matplotlib as mpl
-    from matplotlib.backends.backend_svg import FigureCanvasSVG
-    from matplotlib.figure import Figure
-
-    from maxwell.views.price_plot import COLOURS, FAINT, GRID, INK, STYLE
+    from maxwell.views.price_plot import COLOURS, FAINT, GRID, INK, as_svg, drawing
 
     points = result.improvements
     joules = [point.race_energy_uj / 1e6 for point in points]
     values = [point.value for point in points]
-    with mpl.rc_context(cast("dict[Any, Any]", STYLE)):
-        figure = Figure(figsize=(7.2, 4.0), layout="constrained")
-        FigureCanvasSVG(figure)
+    with drawing(7.2, 4.0, layout="constrained") as figure:
         axes = figure.subplots()
         axes.step(
             [*joules, result.energy_uj / 1e6], [*values, values[-1]], where="post", color=FAINT
@@ -48,6 +41,4 @@ def race_svg(result: RaceResult) -> bytes:
         axes.set_ylabel("best value")
         axes.grid(color=GRID, linewidth=0.7)
         axes.legend(frameon=False)
-        buffer = BytesIO()
-        figure.savefig(buffer, format="svg", metadata={"Date": None, "Creator": "Maxwell"})
-    return buffer.getvalue()
+        return as_svg(figure)

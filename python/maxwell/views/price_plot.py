@@ -9,8 +9,9 @@ The output is byte-for-byte reproducible for a given matplotlib version.
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import contextmanager
 from io import BytesIO
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, Literal, cast
 
 import msgspec
 
@@ -22,7 +23,7 @@ from maxwell.views.number_format import joules, seconds
 from maxwell.views.status_text import outcome_label
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Generator, Iterable, Sequence
     from pathlib import Path
 
     from matplotlib.axes import Axes
@@ -122,19 +123,33 @@ def save_prices(path: Path, history: History, record: RunRecord) -> None:
     write_file(path, prices_svg(history, record))
 
 
-def prices_svg(history: History, record: RunRecord) -> bytes:
-    """Plots a run as SVG. An empty history produces empty axes."""
+@contextmanager
+def drawing(
+    width_in: float, height_in: float, layout: Literal["constrained"] | None = None
+) -> Generator[Figure]:
+    """Yields a figure. Call `as_svg` within the block, in which Maxwell's style applies."""
     import matplotlib as mpl
     from matplotlib.backends.backend_svg import FigureCanvasSVG
     from matplotlib.figure import Figure
 
     with mpl.rc_context(cast("dict[Any, Any]", STYLE)):
-        figure = Figure(figsize=(WIDTH_IN, HEIGHT_IN))
+        figure = Figure(figsize=(width_in, height_in), layout=layout)
         FigureCanvasSVG(figure)
-        _draw(figure, history, record)
-        buffer = BytesIO()
-        figure.savefig(buffer, format="svg", metadata={"Date": None, "Creator": "Maxwell"})
+        yield figure
+
+
+def as_svg(figure: Figure, bounds: Literal["tight"] | None = None) -> bytes:
+    """Renders a figure without a date, so that the result is reproducible."""
+    buffer, metadata = BytesIO(), {"Date": None, "Creator": "Maxwell"}
+    figure.savefig(buffer, format="svg", bbox_inches=bounds, metadata=metadata)
     return buffer.getvalue()
+
+
+def prices_svg(history: History, record: RunRecord) -> bytes:
+    """Plots a run as SVG. An empty history produces empty axes."""
+    with drawing(WIDTH_IN, HEIGHT_IN) as figure:
+        _draw(figure, history, record)
+        return as_svg(figure)
 
 
 def _draw(figure: Figure, history: History, record: RunRecord) -> None:

@@ -6,21 +6,18 @@
 from __future__ import annotations
 
 import textwrap
-from io import BytesIO
-from typing import TYPE_CHECKING, Any, Final, Literal, cast
+from typing import TYPE_CHECKING, Final, Literal
 from warnings import catch_warnings
 
 import matplotlib as mpl
 import msgspec
-from matplotlib.backends.backend_svg import FigureCanvasSVG
-from matplotlib.figure import Figure
 from matplotlib.ticker import NullFormatter, PercentFormatter, StrMethodFormatter
 
 from maxwell.batch.comparison.text_format import group_labels
 from maxwell.records.comparison import Estimate
 from maxwell.units import format_count
 from maxwell.util.printable_text import escaped
-from maxwell.views.price_plot import COLOURS, GRID, STYLE
+from maxwell.views.price_plot import COLOURS, GRID, as_svg, drawing
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -79,15 +76,14 @@ class _Cluster(msgspec.Struct, frozen=True):
 
 def comparison_svg(comparison: Comparison, *, size_in: tuple[float, float] = (8.0, 5.2)) -> bytes:
     """Renders a point for each value, numbered by rank. Without dollars, the cost is energy."""
-    style = cast("dict[Any, Any]", {**STYLE, "text.parse_math": False})  # User text stays text.
-    with mpl.rc_context(style), catch_warnings(action="ignore"):  # The font may lack a glyph.
-        figure = Figure(figsize=size_in)
-        FigureCanvasSVG(figure)
+    with (
+        drawing(*size_in) as figure,
+        mpl.rc_context({"text.parse_math": False}),  # User text stays text.
+        catch_warnings(action="ignore"),  # The font may lack a glyph.
+    ):
         _draw(figure.subplots(), comparison)
-        buffer, metadata = BytesIO(), {"Date": None, "Creator": "Maxwell"}
         # The image grows to hold the text around the axes, which keep their size.
-        figure.savefig(buffer, format="svg", bbox_inches="tight", metadata=metadata)
-    return buffer.getvalue()
+        return as_svg(figure, "tight")
 
 
 def _draw(axes: Axes, comparison: Comparison) -> None:
