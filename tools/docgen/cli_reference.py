@@ -28,7 +28,7 @@ def subcommands() -> Iterator[str]:
     """Yields an index of the subcommands by task, followed by the help of each."""
     yield "| Task | Subcommands |"
     yield "|---|---|"
-    root = click.Context(program, info_name="maxwell", terminal_width=HELP_WIDTH)
+    root = click.Context(program, info_name="maxwell", terminal_width=HELP_WIDTH, show_default=True)
     listed = program.list_commands(root)
     for heading, group in SUBCOMMAND_GROUPS.items():
         names = [name for name in group if name in listed]

@@ -225,7 +225,11 @@ class UnknownSubcommand(click.UsageError):
 
 @click.group(
     cls=LazyGroup,
-    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
+    context_settings={
+        "help_option_names": ["-h", "--help"],
+        "max_content_width": 100,
+        "show_default": True,
+    },
     invoke_without_command=True,
     subcommand_metavar="SUBCOMMAND ...",
     epilog="Run `maxwell SUBCOMMAND -h` for its most used options, and "

@@ -33,7 +33,6 @@ CORE_W: Final = 5.0
     "--seconds",
     type=click.IntRange(30, 3_600),
     default=SECONDS,
-    show_default=True,
     help="Duration of the thermal measurement, in seconds.",
 )
 @click.option(
@@ -41,7 +40,6 @@ CORE_W: Final = 5.0
     "inlet_c",
     type=float,
     default=INLET_C,
-    show_default=True,
     help="Inlet air temperature assumed by --thermal, in °C.",
 )
 @click.option(
@@ -49,7 +47,6 @@ CORE_W: Final = 5.0
     "core_w",
     type=WATTS,
     default=CORE_W,
-    show_default=True,
     help="Power of one busy core assumed by --thermal, in watts.",
 )
 @click.option(

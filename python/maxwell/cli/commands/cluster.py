@@ -25,7 +25,6 @@ def command() -> None:
     "directory",
     type=click.Path(path_type=Path),
     default="maxwell-cluster",
-    show_default=True,
     metavar="DIR",
     help="Directory for the cluster's authority and bundles.",
 )

@@ -61,14 +61,12 @@ def command() -> None:
 @click.option(
     "--expires",
     default="7d",
-    show_default=True,
     metavar="TIME",
     help="Time until the grant expires and its unspent energy is refunded.",
 )
 @click.option(
     "--account",
     default="default",
-    show_default=True,
     metavar="NAME",
     help="Account that funds the grant.",
 )

@@ -130,7 +130,7 @@ def _address(text: str) -> tuple[str, int]:
 
 
 @command.command("node")
-@click.option("--bind", default="127.0.0.1:7411", show_default=True, help="Address to listen on.")
+@click.option("--bind", default="127.0.0.1:7411", help="Address to listen on.")
 @click.option(
     "--join",
     multiple=True,
@@ -153,17 +153,13 @@ def _address(text: str) -> tuple[str, int]:
     "--boot",
     type=int,
     default=1,
-    show_default=True,
     help="Boot counter; increase it each time the node restarts.",
 )
-@click.option(
-    "--zone", type=int, default=0, show_default=True, help="Cooling or power zone of this node."
-)
-@click.option("--nodes", type=int, default=20, show_default=True, help="Size of the cluster.")
+@click.option("--zone", type=int, default=0, help="Cooling or power zone of this node.")
+@click.option("--nodes", type=int, default=20, help="Size of the cluster.")
 @click.option(
     "--policy",
     default="ours",
-    show_default=True,
     help="Thermal policy; see `maxwell lab heat --help`.",
 )
 @click.option(
@@ -171,7 +167,6 @@ def _address(text: str) -> tuple[str, int]:
     "load_w",
     type=WATTS,
     default=160.0,
-    show_default=True,
     help="Power of the simulated workload, in watts.",
 )
 @click.option(
@@ -180,9 +175,7 @@ def _address(text: str) -> tuple[str, int]:
     metavar="S",
     help="Simulate a fan failure after this many seconds.",
 )
-@click.option(
-    "--loss", type=float, default=0.0, show_default=True, help="Fraction of packets to drop."
-)
+@click.option("--loss", type=float, default=0.0, help="Fraction of packets to drop.")
 @click.option(
     "--duration",
     type=SECONDS,

@@ -47,7 +47,6 @@ _kind_option = click.option(
     "--kind",
     type=click.Choice(KINDS),
     default="mixed",
-    show_default=True,
     help="Type of leech: hash miner, infinite loop, imitator, or a mix of all three.",
 )
 _joules_per_core_option = click.option(
@@ -71,7 +70,7 @@ _side_option = click.option(
 )
 
 
-@click.group(context_settings={"help_option_names": ["-h", "--help"]})
+@click.group()
 @common_options
 def command() -> None:
     """Run scheduling, market and thermal experiments.
@@ -87,11 +86,10 @@ def command() -> None:
     "--leeches",
     type=click.IntRange(0, 64),
     default=1,
-    show_default=True,
     metavar="N",
     help="Leeches per scientist; there is one scientist on each core.",
 )
-@click.option("--seed", type=SEED, default=0, show_default=True, metavar="S", help="Random seed.")
+@click.option("--seed", type=SEED, default=0, metavar="S", help="Random seed.")
 @_kind_option
 @_joules_per_core_option
 @click.option(
@@ -105,7 +103,6 @@ def command() -> None:
     "--scientists-bid",
     type=click.Choice(("value", "proxy")),
     default="value",
-    show_default=True,
     help="Scientists' bidding strategy: their earnings per microjoule (value), or the node's "
     "automatic bid (proxy).",
 )

@@ -21,16 +21,14 @@ if TYPE_CHECKING:
 
 
 @click.command(cls=Command)
+@click.option("--nodes", type=int, default=100, help="Number of simulated nodes.")
 @click.option(
-    "--nodes", type=int, default=100, show_default=True, help="Number of simulated nodes."
-)
-@click.option(
-    "--scenario", default="fan-death", show_default=True, metavar="NAME",
+    "--scenario", default="fan-death", metavar="NAME",
     help=f"Scenario to simulate: {', '.join(SCENARIOS)}.",
 )  # fmt: skip
-@click.option("--seed", type=int, default=1, show_default=True, help="Random seed.")
+@click.option("--seed", type=int, default=1, help="Random seed.")
 @click.option(
-    "--policy", default="ours", show_default=True, metavar="NAME",
+    "--policy", default="ours", metavar="NAME",
     help=f"Thermal policy of the nodes: {', '.join(POLICIES)}.",
 )  # fmt: skip
 @click.option(
@@ -39,11 +37,9 @@ if TYPE_CHECKING:
     help="Mean load, from 0.05 to 0.95.  [default: set by the scenario]",
 )
 @click.option("--duration", "duration_s", type=int, help="Simulated duration, in seconds.")
+@click.option("--gain", type=float, default=1.0, help="Gain of the price control loop.")
 @click.option(
-    "--gain", type=float, default=1.0, show_default=True, help="Gain of the price control loop."
-)
-@click.option(
-    "--model", type=click.Choice(["auto", "cores", "vector"]), default="auto", show_default=True,
+    "--model", type=click.Choice(["auto", "cores", "vector"]), default="auto",
     help="Simulate the production controllers (cores) or a vectorised approximation (vector). "
     "auto selects cores for up to 4,000 nodes.",
 )  # fmt: skip
@@ -61,7 +57,6 @@ if TYPE_CHECKING:
     "--seeds",
     type=int,
     default=20,
-    show_default=True,
     help="Number of random seeds for --ablation.",
 )
 @click.option("--json", is_flag=True, help="Print as JSON.")

@@ -31,21 +31,18 @@ FILES: Final = ("figures.json", "table.md", "purses.svg")
     "--tier",
     type=click.Choice(TIERS),
     default="T3",
-    show_default=True,
     help="Verification tier: trust the host's execution (T0), or require a proof (T3).",
 )
 @click.option(
     "--seconds",
     type=click.IntRange(1, 600),
     default=60,
-    show_default=True,
     help="Maximum duration of each run, in seconds.",
 )
 @click.option(
     "--cells",
     type=click.IntRange(1, 8),
     default=1,
-    show_default=True,
     metavar="N",
     help="Number of CPU cores to run workloads on.",
 )

@@ -35,7 +35,6 @@ _out_option = out_option(help="Output directory for figures.json, figure.svg and
     "--money",
     type=click.Choice(("results", "elsewhere")),
     default="results",
-    show_default=True,
     help="Source of the agents' credits: rewards for results, or other funding with near-zero "
     "rewards.",
 )
@@ -43,7 +42,6 @@ _out_option = out_option(help="Output directory for figures.json, figure.svg and
     "--temperature-log2",
     type=click.IntRange(0, 4),
     default=2,
-    show_default=True,
     metavar="N",
     help="Set the auction temperature to 2^-N.",
 )
@@ -69,7 +67,6 @@ def information(settings: Settings, **options: object) -> int:
     "--epochs",
     type=click.IntRange(20, 10_000),
     default=100,
-    show_default=True,
     help="Number of epochs to simulate.",
 )
 @common_options
@@ -93,7 +90,6 @@ def jevons(settings: Settings, **options: object) -> int:
     "--turns",
     type=click.IntRange(1_000, 1_000_000),
     default=20_000,
-    show_default=True,
     help="Number of time slices to auction in each simulation.",
 )
 @common_options
@@ -117,7 +113,6 @@ def economy(settings: Settings, **options: object) -> int:
     "--bidders",
     type=click.IntRange(1_000, 1_000_000),
     default=1_000_000,
-    show_default=True,
     help="Number of bidders in the largest auction.",
 )
 @common_options
@@ -140,28 +135,24 @@ def auction(settings: Settings, **options: object) -> int:
     "--configurations",
     type=click.IntRange(3, 200),
     default=32,
-    show_default=True,
     help="Number of hyperparameter configurations to record for each task.",
 )
 @click.option(
     "--steps",
     type=click.IntRange(4, 1_000),
     default=81,
-    show_default=True,
     help="Number of values that a complete trial reports.",
 )
 @click.option(
     "--orders",
     type=click.IntRange(1, 1_000),
     default=100,
-    show_default=True,
     help="Number of random orders in which to replay the configurations.",
 )
 @click.option(
     "--live",
     type=click.IntRange(0, 100),
     default=6,
-    show_default=True,
     help="Number of those orders to run for real as well, against Optuna's ASHA.",
 )
 @common_options

@@ -91,7 +91,6 @@ def security_option(
     """Adds `--security`, the proof security level in bits."""
     return click.option(
         "--security", type=click.Choice(SECURITY_LEVELS), default=default,
-        show_default=default is not None,
         help="Security level in bits. A false claim is accepted with a probability of at most "
         "2^-bits.",
     )  # fmt: skip

@@ -58,7 +58,11 @@ if TYPE_CHECKING:
     "with .opening appended]",
 )  # fmt: skip
 @click.option(
-    "--context", metavar="HEX", default="", help="Bind the proof to these bytes, such as a nonce."
+    "--context",
+    metavar="HEX",
+    default="",
+    show_default=False,
+    help="Bind the proof to these bytes, such as a nonce.",
 )
 @click.option("--temperature", type=float, hidden=True, help="Not supported, unless it is 0.")
 @click.option("--top-p", type=float, hidden=True, help="Not supported.")

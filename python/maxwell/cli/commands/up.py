@@ -74,7 +74,6 @@ _state_option = options_under(_STATE)
     "--port",
     type=click.IntRange(0, 65_535),
     default=7654,
-    show_default=True,
     metavar="N",
     help="Local web UI port; 0 picks a free port.",
 )
@@ -151,7 +150,6 @@ _state_option = options_under(_STATE)
     "--usage-days",
     type=click.IntRange(1),
     default=400,
-    show_default=True,
     metavar="N",
     help="Days of usage history to retain for `maxwell report`.",
 )
@@ -171,7 +169,6 @@ _state_option = options_under(_STATE)
 @_state_option(
     "--keep",
     default="1 GiB",
-    show_default=True,
     metavar="SIZE",
     help="Size limit for retained audit records and, separately, for logs of exited processes.",
 )
@@ -179,7 +176,6 @@ _state_option = options_under(_STATE)
     "--keep-days",
     type=click.IntRange(1),
     default=90,
-    show_default=True,
     metavar="N",
     help="Days to retain audit records and logs.",
 )

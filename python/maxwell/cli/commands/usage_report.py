@@ -39,13 +39,10 @@ if TYPE_CHECKING:
 @click.option(
     "--since",
     default="30d",
-    show_default=True,
     metavar="DAY",
     help="First day to include, such as 2026-11-02, 2026-11, monday or 7d.",
 )
-@click.option(
-    "--until", default="today", metavar="DAY", help="Last day to include.  [default: today]"
-)
+@click.option("--until", default="today", metavar="DAY", help="Last day to include.")
 @click.option(
     "--by",
     multiple=True,

@@ -32,7 +32,11 @@ EXIT_REFUSED: Final = 1
     "local store. A name also accepts every model registered under it.",
 )  # fmt: skip
 @click.option(
-    "--context", metavar="HEX", default="", help="Context bytes that the proof must be bound to."
+    "--context",
+    metavar="HEX",
+    default="",
+    show_default=False,
+    help="Context bytes that the proof must be bound to.",
 )
 @prompt_options(
     "Also verify that the proof was created for this prompt.",

@@ -24,7 +24,7 @@ def _integers(_context: click.Context, option: click.Parameter, text: str) -> li
     return [int(word) for word in words]
 
 
-list_option = partial(click.option, callback=_integers, show_default=True)
+list_option = partial(click.option, callback=_integers)
 seeds_option = partial(
     list_option, "--seeds", metavar="S,S,…", help="Comma-separated random seeds."
 )

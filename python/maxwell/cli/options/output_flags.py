@@ -52,7 +52,7 @@ def common_options[Command: Callable[..., object]](command: Command) -> Command:
         ),
         click.option(
             "-v", "--verbose", count=True, expose_value=False, callback=_add_verbosity,
-            help="Show details and logs; -vv adds debug logs.",
+            help="Show details and logs; -vv adds debug logs.", show_default=False,
         ),
         click.option(
             "-q", "--quiet", is_flag=True, expose_value=False, callback=_set("quiet", True),
