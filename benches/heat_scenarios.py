@@ -11,14 +11,18 @@ applies to fan failure at 10 nodes; other cases use fewer.
 from __future__ import annotations
 
 import argparse
+import sys
 from concurrent.futures import ProcessPoolExecutor
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from harness import emit, emit_machine, note
-from maxwell.lab.heat.sim.metric_targets import TARGETS, rounds_limit
+from harness import REPOSITORY, emit, emit_machine, note
+from maxwell.lab.heat.sim.metric_targets import TARGETS
 from maxwell.lab.heat.sim.run import CORES_NODES_MAX, run_config, sim_config
 from maxwell.lab.heat.sim.scenarios import SCENARIOS
 from maxwell.util.machine_label import cores
+
+sys.path.append(str(REPOSITORY / "tests"))
+from support.heat.alarm_rounds import rounds_limit
 
 if TYPE_CHECKING:
     from maxwell.lab.heat.sim.metrics import HeatReport

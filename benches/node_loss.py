@@ -28,14 +28,16 @@ from typing import TYPE_CHECKING, Final
 
 from cluster_scale import wait_until
 from evaluation import cost_microusd, usd
-from harness import emit, emit_machine, note
+from harness import REPOSITORY, emit, emit_machine, note
 from harness.crowd import TIMEOUT_S, Crowd, Plan
 from maxwell import connect_sync
 from maxwell.cluster.node_api_models import nodes as list_nodes
-from maxwell.cluster.transport.local_nats_server import local_servers
 from maxwell.errors import MaxwellError
 from maxwell.util.child_process import wait_or_kill
 from rate_limits import mock_and_crowd
+
+sys.path.append(str(REPOSITORY / "tests"))
+from support.cluster.nats_servers import local_servers
 
 if TYPE_CHECKING:
     from argparse import Namespace

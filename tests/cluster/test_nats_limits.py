@@ -22,9 +22,10 @@ from maxwell.cluster.core.state_schema import SCHEMA_VERSION, JobRow, NodeRow
 from maxwell.cluster.transport import jetstream
 from maxwell.cluster.transport.connection import connect
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS, ClusterStore
-from maxwell.cluster.transport.local_nats_server import LocalServer, local_servers
+from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.cluster.transport.relay import Relay
 from maxwell.errors import ConfigError
+from support.cluster.nats_servers import local_servers
 from support.cluster.nodes import cluster
 from support.cluster.polling import until
 from support.cluster.replicated_cluster import ReplicatedCluster

@@ -22,7 +22,7 @@ from maxwell.heat.settings import (
 )
 from maxwell.heat.wire import HEADER_BYTES, PACKET_BYTES_MAX, PROBE, Kind
 from maxwell.lab.heat.sim.alarm_propagation import spread_alarm
-from maxwell.lab.heat.sim.metric_targets import rounds_limit
+from support.heat.alarm_rounds import rounds_limit
 from support.heat.helpers import KEYS, real_nodes, signed, stand_in_node
 from support.heat.memory_network import MemoryNetwork
 

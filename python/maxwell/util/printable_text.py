@@ -26,5 +26,5 @@ def masked(text: str) -> str:
 
 
 def encodable(text: str) -> str:
-    """Escapes the surrogates of non-UTF-8 file names, which JSON cannot encode."""
-    return text.encode(errors="backslashreplace").decode()
+    """Spells out lone surrogates, which file names and JSON can hold but UTF-8 cannot."""
+    return text if text.isascii() else text.encode(errors="backslashreplace").decode()

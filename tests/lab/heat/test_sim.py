@@ -11,12 +11,12 @@ from maxwell.config import HeatConfig
 from maxwell.errors import ConfigError
 from maxwell.heat.settings_scaling import sensor_settings
 from maxwell.lab.heat.sim.engine import SimConfig, Simulation
-from maxwell.lab.heat.sim.metric_targets import rounds_limit
 from maxwell.lab.heat.sim.metrics import HeatReport
 from maxwell.lab.heat.sim.policy import POLICIES
 from maxwell.lab.heat.sim.run import run_config, sim_config
 from maxwell.lab.heat.sim.scenarios import SCENARIOS
 from maxwell.lab.heat.sim.vectorised import run_vector
+from support.heat.alarm_rounds import rounds_limit
 
 pytestmark = pytest.mark.slow
 

@@ -12,8 +12,9 @@ from nats.errors import Error as NatsError
 
 from maxwell.cluster.transport.connection import connect
 from maxwell.cluster.transport.jetstream import REPLICAS, STREAM, SUBJECTS
-from maxwell.cluster.transport.local_nats_server import LocalServer, local_servers
+from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import MaxwellError
+from support.cluster.nats_servers import local_servers
 from support.cluster.nodes import Member, cluster
 from support.program import HANG_S
 

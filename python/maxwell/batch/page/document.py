@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from maxwell.batch.comparison.groups import ComparisonBuilder
 from maxwell.batch.page.contents import Summary
-from maxwell.batch.page.excerpts import Excerpt, Excerpts, encodable
+from maxwell.batch.page.excerpts import Excerpt, Excerpts
 from maxwell.batch.page.settings import BatchSettings
 from maxwell.batch.page.task_list import RUNS_MAX, TaskListBuilder
 from maxwell.batch.page.transcripts import TranscriptBudget
@@ -26,6 +26,7 @@ from maxwell.errors import ConfigError
 from maxwell.records.api.batch_progress import progress_of
 from maxwell.records.model_bill import total
 from maxwell.units import format_count
+from maxwell.util.printable_text import encodable
 from maxwell.views.discount_format import reuse_text
 from maxwell.views.pages.assembly import assembled_page, content_policy, script_json
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from maxwell.util.printable_text import encodable
 from maxwell.views.pages.assembly import script_json
 
 CHARS_MAX: Final = 200_000
@@ -82,11 +83,6 @@ class Excerpts:
             self.size_bytes -= excerpt.size_bytes
             excerpt.shorten(self._chars_max)
             self.size_bytes += excerpt.size_bytes
-
-
-def encodable(text: str) -> str:
-    """Spells out any lone surrogate, which JSON can hold but UTF-8 cannot."""
-    return text if text.isascii() else text.encode(errors="backslashreplace").decode()
 
 
 def _size(value: object) -> int:

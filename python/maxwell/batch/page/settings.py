@@ -9,13 +9,13 @@ from functools import cache
 from typing import TYPE_CHECKING, Final
 
 from maxwell.batch.page.contents import Settings
-from maxwell.batch.page.excerpts import encodable
 from maxwell.batch.publishing.publication import history_entries
 from maxwell.batch.views.code_format import code_rows
 from maxwell.config.redaction import Redactor
 from maxwell.config.variants import REPETITION, varied_names
 from maxwell.records.api.batch_progress import progress_of
 from maxwell.units import format_cost
+from maxwell.util.printable_text import encodable
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -6,10 +6,11 @@ from itertools import chain, groupby
 from typing import TYPE_CHECKING, Final
 
 from maxwell.batch.page.contents import TranscriptPart
-from maxwell.batch.page.excerpts import Excerpts, encodable
+from maxwell.batch.page.excerpts import Excerpts
 from maxwell.batch.publishing.withholding import CALLS_WITHHELD
 from maxwell.config.job_names import unqualified_name
 from maxwell.records.call_list import CallGap
+from maxwell.util.printable_text import encodable
 from maxwell.views.pages.assembly import script_json
 from maxwell.views.transcript_turns import turns
 
