@@ -251,7 +251,7 @@ def test_a_stopping_node_refuses_its_first_forwarded_call_before_it_exits():
         assert not stop.done()
         with refused("MX2000"):
             async with asyncio.timeout(2):
-                await asyncio.shield(route(b, key))
+                await asyncio.shield(route(b, key))  # noqa: TID251
         await stop
 
     World().run(scenario)

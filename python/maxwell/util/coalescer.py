@@ -6,6 +6,8 @@ import asyncio
 from contextvars import Context
 from typing import TYPE_CHECKING, Final
 
+from maxwell.util.shared_tasks import result_of
+
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Hashable
 
@@ -30,7 +32,7 @@ class Coalescer[K: Hashable, T]:
             self._open_group(key).append(item)
             calls[self._latest[key]] = None
         for call in calls:
-            await asyncio.shield(call)
+            await result_of(call)
 
     def _open_group(self, key: K) -> list[T]:
         group = self._unsent.get(key)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from maxwell.cluster.core.job_status import name_taken_error, yields_to
 from maxwell.errors import InsufficientEnergy, MaxwellError, NodeError
 from maxwell.node.name_generator import NameGenerator
+from maxwell.util.shared_tasks import result_of
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Container, Generator, Iterator
@@ -71,7 +72,7 @@ class JobRegistration:
             task = asyncio.ensure_future(self._register(row, is_named=is_named))
             self._pending[row.id] = task
             task.add_done_callback(lambda task: self._forget(row.id, task))
-        return await asyncio.shield(task)
+        return await result_of(task)
 
     def _forget(self, id_: str, task: asyncio.Task[JobRow]) -> None:
         del self._pending[id_]

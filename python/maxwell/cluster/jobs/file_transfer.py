@@ -29,6 +29,7 @@ from maxwell.cluster.jobs.result_delivery import ResultDelivery
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.node.storage.uploads import InsufficientStorage
 from maxwell.util.printable_text import encodable
+from maxwell.util.shared_tasks import result_of
 from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
@@ -123,7 +124,7 @@ class JobFiles:
                 task = asyncio.create_task(self._fetch(digest, sources, is_exhaustive))
                 task.add_done_callback(lambda task: task.cancelled() or task.exception())
                 self._downloads[digest] = task
-            await asyncio.shield(self._downloads[digest])
+            await result_of(self._downloads[digest])
 
     async def serve(self, request: ReplicationRequest) -> None:
         """Carries out a peer's request; raises like `fetch`."""

@@ -20,6 +20,7 @@ from maxwell.node.http.engine_client import engine_stopped_error
 from maxwell.node.rpc import messages
 from maxwell.node.rpc.batch_messages import Reserve
 from maxwell.node.rpc.ledger_messages import OWN, LedgerChanged, Ledgers, ListHoldings
+from maxwell.util.shared_tasks import result_of
 from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
@@ -122,7 +123,7 @@ class LedgerReplicator:
         self._holdings.store = LedgerStore(client)
         loop = asyncio.create_task(self._loop())
         try:
-            await asyncio.shield(loop)
+            await result_of(loop)
         finally:  # A shutdown cancels this task, but the last changes should still be stored.
             self._wakeup.set()
             self._notify()

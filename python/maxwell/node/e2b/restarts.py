@@ -15,6 +15,7 @@ from maxwell.node.e2b.template_store import Template
 from maxwell.records.api import models as api
 from maxwell.runtimes.vm.images.store import find_image
 from maxwell.runtimes.vm.spec import GUEST_RUNTIME
+from maxwell.util.shared_tasks import result_of
 
 if TYPE_CHECKING:
     from maxwell.node.e2b.sandbox import Sandbox
@@ -47,7 +48,7 @@ async def ensure_running(sandbox: Sandbox, *, as_holder: bool = False) -> None:
     if (task := _preparing.get(sandbox.id)) is None or task.done():
         task = _preparing[sandbox.id] = asyncio.create_task(_prepare(sandbox))
     try:
-        await asyncio.shield(task)
+        await result_of(task)
     except E2bError:
         now = await require_unstopped(sandbox)
         if now.is_paused or now.job.restarts == sandbox.job.restarts:

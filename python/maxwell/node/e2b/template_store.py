@@ -24,6 +24,7 @@ from maxwell.runtimes.vm.images.pulls import local_name, obtain_image
 from maxwell.runtimes.vm.images.staging import no_progress
 from maxwell.runtimes.vm.images.store import find_for_tenant, find_image, resolve_image, try_hold
 from maxwell.runtimes.vm.images.template_images import TemplateImages, remove_names, tags_of
+from maxwell.util.shared_tasks import result_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -157,7 +158,7 @@ class TemplateStore:
         if image is not None:
             return image
         if built_in:
-            return await asyncio.shield(self._built_in(built_in))
+            return await result_of(self._built_in(built_in))
         if (evicted := await asyncio.to_thread(find_evicted, text)) and evicted.origin.source:
             return await in_background(resolve_image, text)
         raise not_found(text)

@@ -29,6 +29,7 @@ from maxwell.records.api.exec_models import (
 )
 from maxwell.records.api.models import Error
 from maxwell.runtimes.vm.protocol import STDERR, STDOUT
+from maxwell.util.shared_tasks import result_of
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -174,7 +175,7 @@ class ExecSession:
         if has_input:
             self._is_writing = True
             try:
-                await asyncio.shield(self._first_write)
+                await result_of(self._first_write)
                 await self._write(data, closes=body.close_stdin)
             finally:
                 self._is_writing = False

@@ -23,6 +23,7 @@ from maxwell.runtimes.vm.images import store
 from maxwell.runtimes.vm.images.delta import open_image
 from maxwell.runtimes.vm.images.names import DEFAULT_NAME, names_registry
 from maxwell.runtimes.vm.images.staging import staging_directory
+from maxwell.util.shared_tasks import result_of
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
@@ -109,7 +110,7 @@ class VmImages:
             MaxwellError: MX2102 if no node has it, MX2031 if an unreachable node may have it,
                 MX2035 or MX2104 if this node cannot store it.
         """
-        return await asyncio.shield(self.prefetch(digest, sources))
+        return await result_of(self.prefetch(digest, sources))
 
     def prefetch(self, digest: str, sources: Sequence[str] = ()) -> asyncio.Task[store.Image]:
         """Starts downloading an image, unless a download is in progress."""

@@ -18,6 +18,7 @@ from maxwell.config.schema import ENTRY_POINT
 from maxwell.engine.runner.command import launch
 from maxwell.errors import ConfigError
 from maxwell.records.run_directory import RunDirectory
+from maxwell.util.shared_tasks import result_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -252,7 +253,7 @@ async def run_async(args: Sequence[str | os.PathLike[str]], **options: Any) -> C
     running = asyncio.get_running_loop().run_in_executor(pool, call)
     pool.shutdown(wait=False)
     try:
-        return await asyncio.shield(running)
+        return await result_of(running)
     except asyncio.CancelledError:
         cancelled.set()
         await asyncio.wait({running})

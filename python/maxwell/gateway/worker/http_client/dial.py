@@ -11,6 +11,7 @@ import aiohappyeyeballs
 
 from maxwell.gateway.worker.http_client.errors import NotSent
 from maxwell.gateway.worker.http_client.tls import TlsSession
+from maxwell.util.shared_tasks import result_of
 from maxwell.util.tls_context import describe_connection_error
 
 if TYPE_CHECKING:
@@ -97,7 +98,7 @@ class Dialer:
         try:
             found = socket.getaddrinfo(peer.raw_host, peer.port, 0, kind, 0, socket.AI_NUMERICHOST)
         except socket.gaierror:
-            found = await asyncio.shield(self._lookups.get(peer) or self._look_up(peer))
+            found = await result_of(self._lookups.get(peer) or self._look_up(peer))
         return await aiohappyeyeballs.start_connection(  # pyright: ignore[reportUnknownMemberType]
             found, happy_eyeballs_delay=_NEXT_ADDRESS_S
         )

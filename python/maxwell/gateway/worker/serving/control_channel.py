@@ -21,6 +21,7 @@ from maxwell.gateway.shared.billing_ipc import (
 )
 from maxwell.gateway.shared.message_socket import MessageSocket
 from maxwell.gateway.shared.usage_files import UsageWriter
+from maxwell.util.shared_tasks import result_of
 
 if TYPE_CHECKING:
     import socket
@@ -119,7 +120,7 @@ class ControlChannel:
         """Waits until each side has read everything that the other has sent so far."""
         if self._next_sync is None:
             self._next_sync = asyncio.create_task(self._sync())
-        await asyncio.shield(self._next_sync)
+        await result_of(self._next_sync)
 
     def stop(self) -> None:
         """Makes `run` return."""
