@@ -6,7 +6,7 @@ zone is failing).
 Rumours are pushed to three peers every 200 ms. A distress message is relayed once per node and
 stops after four hops (about 120 nodes), so a mass failure cannot flood the cluster. Each duplicate
 received cancels one retransmission. A zone alarm reaches the whole cluster, and each recipient
-sends it at least eighteen times.
+sends it eighteen times or more, but only three times if it has just had one for that zone.
 
 The queue holds sixteen rumours, ordered by how soon each node will reach its temperature limit, and
 a packet holds eight. Each node may originate one distress message per minute.
@@ -257,7 +257,12 @@ class DistressGossip:
                 parts.append(TAIL.pack(age, rumour.time_to_trip_ds, rumour.hops, 0))
             if parts:
                 messages.append((target, b"".join(parts), len(parts) // 2))
-        self._queue = [rumour for rumour in self._queue if rumour.copies > 0]
+        # A rumour is never sent to its originator, so it is finished if there is no other peer.
+        self._queue = [
+            rumour
+            for rumour in self._queue
+            if rumour.copies > 0 and any(peer != rumour.entry.node for peer in peers)
+        ]
         return messages
 
     def _select_peers(self, peers: Sequence[int], wanted: int) -> list[int]:
