@@ -59,6 +59,19 @@ def test_batch_stands_for_its_waiting_jobs():
     assert f"2 model calls are waiting. The oldest has waited 4.0 s for {NAMED}." in text
 
 
+def test_batch_stands_for_no_other_job():
+    names = ("eval", "eval-4", "eval-final")  # The batch has three jobs.
+    batch, *others = (waiting(name, 4_000) for name in names)
+    (notice,) = wait_notices([replace(batch, batch=PROGRESS), *others]).values()
+    assert notice.startswith("eval and 2 more are waiting")
+
+
+def test_batch_of_a_grant_stands_for_its_jobs():
+    listed = with_active_usage([replace(BATCH, name="eval@ab12"), waiting("eval-1@ab12", 4_000)])
+    (notice,) = wait_notices(listed).values()
+    assert notice.startswith("eval@ab12 is waiting")
+
+
 def test_short_waits_give_no_notice_and_no_wait_gives_no_column():
     assert wait_notices([waiting("a", 50, replace(LIMIT, longest_wait_ms=50))]) == {}
     assert "call wait" not in process_lines([JOB], None)[0]

@@ -95,13 +95,14 @@ def active_label(process: Process) -> str:
 
 def wait_notices(processes: Iterable[Process]) -> dict[str, str]:
     """Returns a sentence for each reason for which jobs wait, unless their state shows it."""
+    from maxwell.config.batches import split_member_name
     from maxwell.records.batch_holds import HOLD_REASONS
     from maxwell.records.pick import AWAITS_RESULTS
     from maxwell.records.rate_limits import limit_text
     from maxwell.views.rate_limit_format import queue_text, sized_limit_text
 
     names: dict[str, list[str]] = {}
-    batches: list[tuple[str, str]] = []
+    batch_sizes: dict[tuple[str, str], int] = {}
     limits: dict[str, RateLimit] = {}
     for job in processes:
         if job.outcome or job.paused or job.paused_by_user or job.awaits_gpus:
@@ -117,11 +118,15 @@ def wait_notices(processes: Iterable[Process]) -> dict[str, str]:
             if waited_ms >= NOTICE_AGE_MS:
                 names.setdefault(reason, []).append(job.name)
                 if job.batch:
-                    batches.append((reason, job.name))
-    for reason, batch in batches:  # A batch stands for its jobs.
-        names[reason] = [name for name in names[reason] if name.rpartition("-")[0] != batch]
+                    batch_sizes[reason, job.name] = job.batch.count
+
+    def is_in_waiting_batch(name: str, reason: str) -> bool:
+        batch, index = split_member_name(name)
+        return 0 < index <= batch_sizes.get((reason, batch), 0)
+
     notices: dict[str, str] = {}
-    for reason, (first, *rest) in names.items():
+    for reason, waiting in names.items():  # A batch stands for its jobs.
+        first, *rest = (name for name in waiting if not is_in_waiting_batch(name, reason))
         text = reason
         if (limit := limits.get(reason)) is not None:
             text = f"waiting for {sized_limit_text(limit)}: {queue_text(limit)}"
