@@ -24,10 +24,10 @@ _OPTIONS_MAX: Final = 16
 """Bounds the search after each program's name."""
 
 
-def shell_scripts(words: Sequence[str]) -> set[int]:
+def script_positions(words: Sequence[str]) -> set[int]:
     """Returns the positions of the scripts of `sh -c`, also behind a wrapper such as `env`.
 
-    >>> shell_scripts(["timeout", "5", "/bin/bash", "-euo", "pipefail", "-c", "date", "name"])
+    >>> script_positions(["timeout", "5", "/bin/bash", "-euo", "pipefail", "-c", "date", "name"])
     {6}
     """
     shells = (n for n, word in enumerate(words) if is_shell(word))
@@ -46,11 +46,13 @@ def _script_of(words: Sequence[str], shell: int) -> int | None:
     return None
 
 
-def other_code(words: Sequence[str]) -> set[int]:
+def other_code_positions(words: Sequence[str]) -> set[int]:
     """Returns the positions of the code of `python -c`, `node -e` and the like.
 
-    >>> other_code(["python3", "-u", "-c", "1"]), other_code(["python3", "agent.py", "-c", "1"])
-    ({3}, set())
+    >>> other_code_positions(["python3", "-u", "-c", "1"])
+    {3}
+    >>> other_code_positions(["python3", "agent.py", "-c", "1"])
+    set()
     """
     return {position for n in range(len(words)) if (position := _code_of(words, n))}
 

@@ -14,7 +14,7 @@ import shlex
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
-from maxwell.config.inline_code import is_shell, other_code, shell_scripts
+from maxwell.config.inline_code import is_shell, other_code_positions, script_positions
 from maxwell.config.shell_syntax import Place, argument_places, places, quoting_at_end
 from maxwell.config.tasks import PLACEHOLDER, variable_name
 from maxwell.errors import ConfigError
@@ -50,7 +50,7 @@ def filled_command(tasks: TaskTemplate, words: Sequence[str], row: Sequence[str]
     Raises:
         ConfigError: MX1006 as for `check_command_values` and `TaskTemplate.fill`.
     """
-    values, scripts = tasks.values(row), shell_scripts(words)
+    values, scripts = tasks.values(row), script_positions(words)
     check_command_values(tuple(words), values)
     filled = tasks.fill(("" if n in scripts else word for n, word in enumerate(words)), row)
     # A wrapper such as `env -i` or `docker run` drops variables, and a shell the non-ASCII ones.
@@ -107,7 +107,7 @@ def check_command_values(words: tuple[str, ...], values: Mapping[str, str]) -> N
 @lru_cache(maxsize=8)
 def _whole_scripts(words: tuple[str, ...]) -> list[str]:
     """Returns the placeholders that are all of a shell's script."""
-    scripts = (PLACEHOLDER.fullmatch(words[n].strip()) for n in shell_scripts(words))
+    scripts = (PLACEHOLDER.fullmatch(words[n].strip()) for n in script_positions(words))
     return [found[1] for found in scripts if found]
 
 
@@ -131,8 +131,8 @@ def _exposed_in_judge(script: str) -> list[Place]:
 
 @lru_cache(maxsize=8)
 def _exposed_in_command(words: tuple[str, ...]) -> list[Place]:
-    found = [place for n in sorted(shell_scripts(words)) for place in _exposed(words[n])]
-    for position in sorted(other_code(words)):
+    found = [place for n in sorted(script_positions(words)) for place in _exposed(words[n])]
+    for position in sorted(other_code_positions(words)):
         if not PLACEHOLDER.fullmatch(words[position]):  # `python -c {program}` asks to run it.
             found += argument_places(words, position)
     return found

@@ -10,7 +10,12 @@ import re
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
-from maxwell.config.inline_code import is_shell, other_code, shell_scripts, stdin_interpreter
+from maxwell.config.inline_code import (
+    is_shell,
+    other_code_positions,
+    script_positions,
+    stdin_interpreter,
+)
 from maxwell.config.tasks import PLACEHOLDER
 
 if TYPE_CHECKING:
@@ -23,6 +28,7 @@ _PIECE: Final = re.compile(r"""\$\(\(|\$\(|\$'|\(\(|\)\)|<<<|[\w./-]+|.""", re.D
 _HERE_DOCUMENT: Final = re.compile(r"""<<(-?)[ \t]*((?:'[^']*'|"[^"]*"|[^\s;&|<>()'"])+)""")
 _CASE: Final = re.compile(r"case\s+[^\n;]{1,200}?\sin\s")
 _STRING: Final = re.compile(r"""#[^\n]*|("{3}|'{3}|["'])(?:\\.?|(?!\1)[^\\])*(\1)?""", re.DOTALL)
+"""A comment or string in code such as Python. Captures a string's opening and closing quotes."""
 _OPENERS: Final[dict[str, tuple[Quoting, str]]] = {
     "$((": ("((", "))"),
     "$(": ("", ")"),
@@ -90,7 +96,7 @@ def places(script: str) -> list[Place]:
 def argument_places(words: Sequence[str], position: int) -> list[Place]:
     """Returns the places in an argument that no shell reads."""
     word, earlier = words[position], words[max(0, position - _WORDS_MAX) : position]
-    is_code = "{" in word and len(earlier) in other_code([*earlier, word])
+    is_code = "{" in word and len(earlier) in other_code_positions([*earlier, word])
     found: list[Place] = []
     for braces in PLACEHOLDER.finditer(word):
         start = word[: min(braces.start(), _CODE_LENGTH_MAX + 1)]
@@ -116,6 +122,8 @@ class _Frame:
 
 
 class _Scanner:
+    """Reads a script on creation, one `_PIECE` at a time. `frames` stacks the open constructs."""
+
     def __init__(self, script: str) -> None:
         self.places: list[Place] = []
         self.frames = [_Frame()]
@@ -134,6 +142,7 @@ class _Scanner:
         found = _PIECE.match(self._script, self._position)
         assert found is not None
         piece, self._position = found[0], found.end()
+        # `))` outside arithmetic, and `$'` inside quotes, are two pieces: take only the first.
         if (piece == "))" and frame.closer != piece) or (piece == "$'" and frame.quoting):
             piece, self._position = piece[0], found.start() + 1
         is_literal = frame.quoting in {"'", "#", "<<'"}
@@ -196,9 +205,9 @@ class _Scanner:
         words = frame.words[-_WORDS_MAX:]
         word, last = words[-1], len(words) - 1
         code = None
-        if frame.interpreter or last in other_code(words):
+        if frame.interpreter or last in other_code_positions(words):
             code = code_after(word, is_shell=is_shell(frame.interpreter))
-        elif last in shell_scripts(words):
+        elif last in script_positions(words):
             code = code_after(word, is_shell=True)
         words[-1] = word[-_SHOWN_MAX:]
         return Place(*braces.span(), braces[1], frame.quoting, words, code, frame.closer)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.client.task_lists.placeholders import NAME_IN_BRACES, VARIABLE, is_assigned, is_named
 from maxwell.client.task_lists.rows import task_error
-from maxwell.config.inline_code import shell_scripts
+from maxwell.config.inline_code import script_positions
 from maxwell.config.shell_syntax import argument_places, places
 from maxwell.config.tasks import ITEM_PATH, VARIABLE_PREFIX, column_variables, variable_name
 from maxwell.errors import choices_hint, near_miss
@@ -34,7 +34,7 @@ _CONTEXT_LENGTH: Final = 80
 
 def check_command(words: Sequence[str], tasks: TaskTemplate) -> None:
     """Raises `ConfigError` (MX1006) for braces in a command that look like a placeholder."""
-    scripts = shell_scripts(words)
+    scripts = script_positions(words)
     for position, word in enumerate(words):
         is_script = position in scripts
         found = places(word) if is_script else argument_places(words, position)

@@ -6,7 +6,7 @@ import os
 import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.config.inline_code import shell_scripts
+from maxwell.config.inline_code import script_positions
 from maxwell.config.shell_quoting import quoted_after
 from maxwell.runtimes.command.own_files.file_sets import (
     TOP_LEVEL,
@@ -78,7 +78,7 @@ def _with_absolute_paths(words: Sequence[str], names: Iterable[str], home: Path)
     result = list(words)
     for name in names:
         path = os.path.normpath(home / name)
-        for script in shell_scripts(words):
+        for script in script_positions(words):
             result[script] = _replaced_in_script(result[script], name, path)
         # Only the first is the script: a later one may be a task's value.
         if word := next((word for word in result if word in (name, f"./{name}")), None):

@@ -14,7 +14,7 @@ from functools import lru_cache
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
-from maxwell.config.inline_code import other_code, shell_scripts
+from maxwell.config.inline_code import other_code_positions, script_positions
 from maxwell.runtimes.command.python_modules import cached_per_file, file_state, read_text
 from maxwell.runtimes.command.shell_commands import simple_commands
 
@@ -117,7 +117,7 @@ class NamedPaths:
         self.programs.add(words[0])
         self._add(words[:1] if "/" in words[0] else ())
         self.mentioned.update(FILE_NAME.findall(" ".join(words)))
-        scripts, code = shell_scripts(words), other_code(words)
+        scripts, code = script_positions(words), other_code_positions(words)
         for index in scripts:
             self._script(words[index], depth)
         for index in code:
