@@ -149,7 +149,10 @@ class OwnedJobs:
                 attempt.is_stopping = True
 
     def migrate(self, name: str, target: str) -> bool:
-        """Requests a migration; returns False unless the job is running and movable."""
+        """Requests a migration; returns whether the job is running, movable and has a target.
+
+        A VM that is already being sent keeps its earlier target.
+        """
         row, attempt = self._cache.rows.get(name), self._cache.attempts.get(name)
         if row is None or attempt is None or attempt.state != "running" or not row.is_movable:
             return False

@@ -1,4 +1,9 @@
-"""Forwards requests to the home node of the account or grant that pays for them."""
+"""Forwards requests to the home node of the account or grant that pays for them.
+
+With `--carry`, a job takes a copy of its directory to whichever node runs it. A batch's *carrier*
+(`carry_node`) is the node that has the original. A retry packs that again, so it takes up to two
+hops: `_retry` here, `_accept` and `_retry` on the carrier, and `_accept` on the batch's home.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +54,7 @@ class _ForwardedSubmission(msgspec.Struct, frozen=True):
     submission: api.Submission
     directory: CarriedDirectory | None
     has_default_parallel: bool = False
-    """Repeats the field of `submission`, because a node of schema 9 reads only this."""
+    """Repeats the field of `submission`. A node of schema 9 sends both, but reads only this."""
 
 
 class HomeForwarder:
@@ -100,7 +105,8 @@ class HomeForwarder:
                     submission = await read_json_body(
                         Request(scope, receive), api.Submission, has_tasks=True
                     )
-                    if not _is_forwardable(replace(submission, carry=False)):
+                    # This route forwards standard input, but no directory.
+                    if not is_portable(replace(submission, carry=False, attach=False)):
                         raise ConfigError(
                             f"the grant is on node {node}; through another node, it can run only "
                             "modules that use no local resources",
@@ -160,7 +166,7 @@ class HomeForwarder:
         carrier = self._member.reconciler.nodes.get(submission.carry_node)
         node = carrier.name if carrier and self._locator.is_up(carrier.name) else home
         if node == self._member.name and await self._handlers.router.lacks_directory(submission):
-            node = home  # It has a copy.
+            node = home  # The home has the copy that was last sent.
         if node != self._member.name:
             what = repr(name) if node == home else f"the directory of {name!r}"
             body = encode(_ForwardedSubmission(submission, None, submission.has_default_parallel))
@@ -172,10 +178,11 @@ class HomeForwarder:
 
     async def _forward(self, submission: api.Submission, account: str, node: str) -> ASGIApp:
         member = self._member
-        if is_plain_vm(submission):
+        if is_plain_vm(submission):  # It needs no `--carry`, and moves unless something pins it.
             config = (await to_submit_request(submission, self._uploads)).processes[0]
             submission = replace(submission, carry=not pin_reason(submission, config))
-        if not _is_forwardable(submission):
+        # Piped input pins only a carried command. A module's is forwarded by `_stdin`.
+        if not is_portable(submission if submission.carry else replace(submission, attach=False)):
             raise ConfigError(
                 f"account {account!r} is on node {node} and cannot pay for a job that is pinned to "
                 f"node {member.name}",
@@ -215,7 +222,8 @@ class HomeForwarder:
 
     async def _accept(self, request: Request) -> ASGIApp:
         forwarded = await read_json_body(request, _ForwardedSubmission, has_tasks=True)
-        if forwarded.submission.carry_node == self._member.name and forwarded.directory is None:
+        is_carrier = forwarded.submission.carry_node == self._member.name
+        if is_carrier and forwarded.directory is None:  # A retry has come for its directory.
             return await self._retry(forwarded.submission)
         names = await self._handlers.router.submit(forwarded.submission, forwarded.directory)
         return json_response(api.Submitted(processes=names), _CREATED)
@@ -240,11 +248,3 @@ def _check_new_judge(config: ProcessConfig) -> None:
         check_judge(config, has_task_directories=True)
     except ConfigError:
         check_judge(config, has_task_directories=False)
-
-
-def _is_forwardable(submission: api.Submission) -> bool:
-    """Returns whether a job can be submitted on another node.
-
-    The job may depend on this node only for uploaded files and for a module's standard input.
-    """
-    return is_portable(replace(submission, attach=submission.attach and submission.carry))

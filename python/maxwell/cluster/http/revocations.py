@@ -1,4 +1,8 @@
-"""Revokes a grant or limits an account on its holder, and names the nodes that were not reached."""
+"""Revokes a grant or limits an account, and names the nodes that were not reached.
+
+This runs on the node that has the ledger: its home, or a peer that has adopted it. A home that is
+cut off from the cluster can go on spending a fixed part of the ledger, its *offline share*.
+"""
 
 from __future__ import annotations
 
@@ -33,8 +37,12 @@ async def revoke(member: Member, engine: EngineClient, operation: messages.Revok
         text = f"{error.message}; {_describe_risk(member, grant)}"
         failure = NodeError(text, code=error.code, hint=error.hint)
         raise failure.with_unreached(_whole_rest(peer, grant) for peer in _peers(member)) from None
-    # Only a home has a share. Any other node needs the holder for each call.
-    unreached = {name: api.UnreachedNode(name, 0, 0) for name in await _silent_peers(member)}
+    # A silent peer needs this node for each call, unless it is the home and has an offline share.
+    # In that case, the engine has put it in `grant.unreached`.
+    unreached = {
+        peer: api.UnreachedNode(peer, spendable_microusd=0, spendable_uj=0)
+        for peer in await _silent_peers(member)
+    }
     unreached |= {one.node: one for one in grant.unreached or ()}
     return replace(grant, unreached=list(unreached.values()) or msgspec.UNSET)
 
@@ -52,7 +60,9 @@ async def set_limit(
         if account is None or not (peers := _peers(member)):
             raise
         text = f"{error.message}; the other nodes ({', '.join(peers)}) keep the earlier limit"
-        unreached = [api.UnreachedNode(peer, None, None) for peer in peers]
+        unreached = [
+            api.UnreachedNode(peer, spendable_microusd=None, spendable_uj=None) for peer in peers
+        ]
         raise NodeError(text, code=error.code, hint=error.hint).with_unreached(unreached) from None
     return account
 
@@ -75,6 +85,7 @@ async def _silent_peers(member: Member) -> list[str]:
 
 
 def _whole_rest(node: str, grant: api.Grant) -> api.UnreachedNode:
+    """Reports that a node can spend all that the grant has left. None stands for no limit."""
     limit = grant.cost_microusd
     microusd = None if limit is None else max(0, limit - grant.spent_microusd)
     energy_uj = grant.left_uj if grant.energy_uj < UNLIMITED_UJ else None

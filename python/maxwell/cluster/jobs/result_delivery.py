@@ -1,9 +1,9 @@
 """Takes a job's results from the node that ran it to the directory that it was submitted from.
 
-`save` runs on the job's node, and puts the digest of an archive in `row.folder`. That equals
-`row.sent` if nothing has changed. `run` writes the archive to `row.folder_at` on
-`row.directory_node`, and then clears that path. A *kept* result also stays on two nodes for later
-downloads; see `kept_results`.
+`row.sent` and `row.folder` are digests of archives: the directory as submitted, and as `save` finds
+it on the job's node. They are equal if nothing has changed. `run` writes the latter to the path
+`row.folder_at` on `row.directory_node`, and then clears that path. A *kept* result also stays on
+two nodes for downloads; see `kept_results`. Any other is *retained* if it cannot be written back.
 """
 
 from __future__ import annotations
@@ -99,21 +99,21 @@ class ResultDelivery:
     ) -> SavedResults:
         """Archives an attempt's directory, and keeps it and the logs on two nodes."""
         member, directory = self._member, directory_name(row.name, row.fence)
-        if not row.folder:
+        if not row.folder:  # The job has no directory, only logs.
             return SavedResults(id=(await member.results.keep(row, process, ""))[0])
-        if row.judged is not None:
+        if row.judged is not None:  # It ran only a judge.
             return await self._save_verdict(row, process)
         if not member.directories.may_be_damaged(directory):
             saved = await asyncio.to_thread(
                 member.directories.save, directory, row.sent, requested_patterns(_process(row))
             )
-        elif checkpoint is None:
+        elif checkpoint is None:  # The node has crashed, so the files cannot be trusted.
             saved = await asyncio.to_thread(member.directories.set_aside, directory)
         else:
             return SavedResults()  # The VM repeats all of its changes when it resumes.
         error = saved.error or ("" if row.vm is None else row.vm.results_error)
         archive = "" if saved.digest == row.sent else saved.digest
-        if error or checkpoint:
+        if error or checkpoint:  # The files are incomplete or not final: keep only the logs.
             await member.results.keep(row, without_results(process, error), "")
             result_id, holders = "", []
         else:
@@ -123,7 +123,7 @@ class ResultDelivery:
             if len(holders) == 1 < len(member.reconciler.members):
                 warnings.append("had the only copy of the results; it makes another once it can")
             await asyncio.to_thread(member.directories.delete_results, archive)
-        elif archive:  # It is no kept result: it is incomplete, or its VM continues.
+        elif archive:  # No kept result has these files, so they need a copy of their own.
             warnings += await self._replicate(row, saved.digest)
             copies.append(member.files.replicas.node_of(saved.digest))
             for node in () if checkpoint is None else checkpoint.holders:
@@ -187,7 +187,7 @@ class ResultDelivery:
                 continue  # This node's view of the jobs may be stale.
             rows = filter(None, self._due.take().values())
             ended = {row.id: row for row in rows if row.state == "ended" and row.folder_at}
-            for id_, row in ended.items():
+            for id_, row in ended.items():  # They stay due until the store records their delivery.
                 self._due.add(id_, row.name)
             self._delete([self._finished.pop(id_) for id_ in self._finished.keys() - ended.keys()])
             now_ms = member.now_ms()
@@ -230,7 +230,7 @@ class ResultDelivery:
         if delivery.error and await self._defer_if_full(row):
             return
         if delivery.error and not delivery.is_kept:
-            delivery.warnings.extend(await self._keep(row))
+            delivery.warnings.extend(await self._retain(row))
         self._finish(row, delivery)
 
     async def _deliver(self, row: JobRow) -> Delivery:
@@ -290,11 +290,11 @@ class ResultDelivery:
         else:
             error = f"results not written back: {reason}"
             self._finish(
-                row, Delivery([error, *await self._keep(row)], "" if is_excused else error)
+                row, Delivery([error, *await self._retain(row)], "" if is_excused else error)
             )
 
-    async def _keep(self, row: JobRow) -> list[str]:
-        """Asks a node that has a job's results to keep them; returns a warning that says where."""
+    async def _retain(self, row: JobRow) -> list[str]:
+        """Asks a node that has a job's results to retain them; returns a warning saying where."""
         if has_kept_result(row):
             return [download_advice(row.batch or row.name)]
         for name in result_nodes(row):

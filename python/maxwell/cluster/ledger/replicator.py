@@ -1,4 +1,9 @@
-"""Runs ledger replication, and delays the responses that must survive the loss of this node."""
+"""Runs ledger replication, and delays the responses that must survive the loss of this node.
+
+`Holdings.held` has the ledgers in the engine by home: `OWN`, and those adopted from peers.
+`Holdings.heads` has those that were verified against their replicas in NATS under the current
+lease, whose number is its `epoch`. A ledger's `term` counts claims; 0 means never replicated.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +48,7 @@ _HINT: Final = "check that this node can reach NATS with `maxwell node ls`"
 
 
 class LedgerReplicator:
-    """Replicates the ledgers that this node holds, once every member supports it."""
+    """Replicates the ledgers that this node holds, from its first lease in a cluster on."""
 
     def __init__(
         self,
@@ -184,9 +189,9 @@ class LedgerReplicator:
         """Hides the engine's outdated copies of batches while a problem keeps its accounts away."""
         reconciler = self._reconciler
         is_adopted = reconciler.holder_of(reconciler.name) != reconciler.name
-        is_away = bool(
-            reconciler.metrics.problem and (is_adopted or self._is_away) and not self._is_verified
-        )
+        # A ledger that the peer has released is still outdated here, until it is verified.
+        has_left = is_adopted or self._is_away
+        is_away = bool(reconciler.metrics.problem and has_left and not self._is_verified)
         if is_away != self._is_away:
             await self._engine.request(messages.HideClusterBatches(is_away), messages.Done)
             self._is_away = is_away
@@ -194,7 +199,7 @@ class LedgerReplicator:
     def _advertise(self) -> None:
         reconciler, holdings = self._reconciler, self._holdings
         known = {*reconciler.metrics.adopted, *holdings.heads}
-        adopted = tuple(sorted(home for home in holdings.held if home and home in known))
+        adopted = tuple(sorted(home for home in holdings.held if home != OWN and home in known))
         if adopted != reconciler.metrics.adopted:
             reconciler.metrics = replace(reconciler.metrics, adopted=adopted)
             reconciler.request_heartbeat()
@@ -222,7 +227,7 @@ class LedgerReplicator:
                 await self._wait(lambda: self._is_verified or self._is_offline, _OFFLINE)
         elif self._is_enabled:
             await self._wait(lambda: self._is_verified, _refusal(operation))
-        losses = self._holdings.losses
+        losses = self._holdings.losses  # It rises if unreplicated changes may have been discarded.
         yield
         if not self._is_enabled:
             return

@@ -2,7 +2,11 @@
 
 A judge is a second process of the job, which reads the command's output (its *answer*) and accepts
 or rejects it. An `entry` is either process, as `entry.job.is_judge` tells. `entry.judge` is what
-the engine has collected about that process for the verdict.
+the engine has collected about that process for the verdict. Its `advance` takes an event, such as
+`judge_due`, and moves its `stage`, here to `awaits_judge`.
+
+The command's status is in `entry.judge.unjudged_exit` if a verdict is still owed when a process
+exits, and in `entry.job.judged_exit` if the process is the judge.
 
 `apply_judge` handles every exit, with the rules of `maxwell.records.judge_rules`:
 
@@ -178,7 +182,7 @@ def _judged_status(
         return status
     if entry.judge.loss:  # The stored answer could not be read, so the judge never saw it.
         return ExitStatus("trapped", "restore_failed", entry.judge.loss)
-    return _after_judge(entry, command, status)
+    return _apply_verdict(entry, command, status)
 
 
 def _before_judge(
@@ -221,13 +225,13 @@ def _needs_judge(entry: ProcessEntry, status: ExitStatus) -> bool:
 # The verdict.
 
 
-def _after_judge(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) -> ExitStatus:
+def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) -> ExitStatus:
     """Returns a job's exit status once its judge has ended, and stores the judge's findings."""
     state = entry.judge
-    if command.outcome == "bankrupt":
+    if command.outcome == "bankrupt":  # The job is not restarted, whatever the verdict.
         entry.limit_reached = True
     found = Judging(command=command, exit_code=judge.exit_code, grade=_read_grade(entry))
-    if rules.has_accepted(judge):
+    if rules.has_accepted(judge):  # It counts as a result, unless a required grade is missing.
         if requires_grade(entry.config.grade) and found.grade is None:
             found = replace(found, lacks_grade=True)
         else:
@@ -244,7 +248,7 @@ def _after_judge(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) ->
     is_commands_failure = status is command or status.error_kind in ("file", "variable")
     if entry.is_batch_job and state.output is not None and not is_commands_failure:
         status = _with_judges_error(entry, status, state.output.end)
-    if status.cause != "judge_failed":
+    if status.cause != "judge_failed":  # The judge has accepted or rejected the answer.
         state.advance("verdict")
         if judge.exit_code and state.output is not None:
             found = replace(found, crash=state.output.crash(judge.exit_code))

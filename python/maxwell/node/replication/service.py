@@ -3,7 +3,8 @@
 Each node is the *home* of one ledger, which it calls `OWN`, and also holds those that it has
 adopted from nodes that are down. The API process takes numbered *exports* of their changes, and
 *confirms* each once the cluster has stored it. Without confirmations, another node may be adopting
-a ledger, so this node then spends only its share of it; see `offline_shares`.
+a ledger, so this node then spends only its share of it; see `offline_shares`. The rest, which it
+must leave to the adopter, is the *floor*. `Holding.term` is 0 until a ledger is first replicated.
 """
 
 from __future__ import annotations
@@ -262,6 +263,11 @@ class LedgerService:
         return rows
 
     def _import(self, request: rpc.ImportLedger) -> None:
+        """Adds to our ledger what changed between the common version `base` and their replica.
+
+        Without a base, theirs replaces ours. If jobs or keys must end first, this only stops them;
+        the API process sees that the holding is unchanged, and repeats the request.
+        """
         home, root_of = request.home, self._engine.economy.ledger.grants.root_account
         base = ours = decode_replica(self._snapshot(home))
         theirs = decode_replica(request.rows)
@@ -272,7 +278,7 @@ class LedgerService:
             base.charge_leases()
         merged, overdrawn = merge(base, ours, theirs, {job.account for job in self._processes()})
         has_outdated_keys = self._keys.retire_outdated(ours, merged)
-        # Their jobs' unspent balances cover the overdraft.
+        # Stopping an overdrawn account's jobs returns their balances, which cover the overdraft.
         if (
             self._stop_jobs(lambda account: root_of(account) in overdrawn, _SPENT)
             or has_outdated_keys

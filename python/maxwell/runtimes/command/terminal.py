@@ -96,7 +96,7 @@ class Foreground:
             info = signal.sigwaitinfo(self._handled)
             # The kernel signals the whole group, but reports a hang-up only to a session's leader.
             is_hang_up = info.si_signo == signal.SIGHUP and os.getsid(0) == os.getpid()
-            if not self._has_command:
+            if not self._has_command:  # The last model replies are awaited, even after a hang-up.
                 self.is_interrupted |= info.si_signo in {signal.SIGINT, signal.SIGTERM}
             elif info.si_code <= 0 or is_hang_up:
                 self._supervisor.signal(info.si_signo)
