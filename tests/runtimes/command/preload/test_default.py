@@ -99,6 +99,16 @@ def test_shared_dotenv_gives_no_real_key_under_a_dollar_limit(project):
     assert all("OPENAI_API_KEY" in one.stdout and "'real'" not in one.stdout for one in results)
 
 
+def test_library_that_reads_a_linked_env_file_gets_no_real_key(project):
+    (keys := project.packages / "keys").write_text("OPENAI_API_KEY=real")
+    (project.directory / ".env").symlink_to(keys)
+    project.borrow("dotenv")
+    project.install("openai.py", f"import dotenv; VALUES = dotenv.dotenv_values({str(keys)!r})")
+    project.write("agent.py", "import openai; print(openai.VALUES)")
+    results = project.run(preload=None, total_spend_max="1USD", env={"OPENAI_API_KEY": "real"})
+    assert all("OPENAI_API_KEY" in one.stdout and "'real'" not in one.stdout for one in results)
+
+
 def test_judge_shares_under_a_dollar_limit(project):
     project.install("openai.py")
     project.write("judge.py", "import openai")

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from ..libraries import STANDARD_LIBRARY, is_library_path, users_plugins
-from .record import Recording, is_harmless, library_frames
+from .record import Recording, is_harmless, library_frames, module_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -85,6 +85,8 @@ class OutsideWatcher:
             self._recording.refuse_unless_harmless("files", f"writes {path}")
         elif path in ("/dev/random", "/dev/urandom"):
             self._recording.refuse_unless_harmless("random", "draws random numbers")
+        elif any(module_of(frame) == "dotenv.main" for frame in library_frames()):
+            self._recording.refuse(f"reads {path}")  # It may hold keys, wherever it is.
         elif _is_constant(path):
             return
         elif _file_type(path):
