@@ -114,6 +114,8 @@ class Callers:
                 HTTPStatus.FORBIDDEN,
                 "a confined or VM job needs `--env E2B_API_KEY` to manage templates and snapshots",
             )
+        if is_about_images:  # They belong to the root grant, which outlives a revoked sub-grant.
+            await caller.require_active_grant()
         connects = path.endswith(("/connect", "/resume"))
         if not ((name := request.path_params.get("id")) and (job or connects)):
             return

@@ -206,8 +206,6 @@ class TemplateControl:
 
     async def _remove(self, name: TemplateName, tags: list[str], caller: Caller) -> Response:
         """Removes some tags of the caller's own template, or all of them."""
-        # Not `require_builder`: a tenant may still clean up after builds have been turned off.
-        await caller.require_active_grant()
         await self._templates.require_writable(name, ())
         known = [translate_tag(tag) for tag in await self._templates.versions(name)]
         for evicted in await asyncio.to_thread(evicted_names):
