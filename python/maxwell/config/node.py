@@ -101,7 +101,7 @@ def read_node(table: Table, cpus: int) -> NodeConfig:
     cells = table.integer(
         "cells", default=1 if deterministic else cpus, minimum=1, maximum=CELLS_MAX
     )
-    # Clamp the file's value so that a fleet runs on smaller machines. `check_fleet` rejects an
+    # Clamp the file's value so that a fleet runs on smaller machines. `parse_fleet` rejects an
     # excessive command-line value.
     missing = 0 if deterministic or "cells" in table.overridden else max(0, cells - cpus)
     scheduler = table.choice("scheduler", ("freezer", "kernel"), default="freezer")

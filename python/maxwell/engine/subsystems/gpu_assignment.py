@@ -56,7 +56,7 @@ class GpuAssignment(Subsystem):
         self._queue = OrderedDict[int, "ProcessEntry"]()
         self._holders: dict[int, ProcessEntry] = {}
         self._parked: dict[int, ProcessEntry] = {}
-        """A node's jobs that need more cards than work. They rejoin the queue when that changes."""
+        """A node's jobs that need more cards than are usable, until that changes."""
         self._inventory: Inventory | None = None
         self._candidates: set[str] = set()
         """The free cards whose idle power and processes are being measured."""

@@ -126,13 +126,14 @@ def verify_standalone(data: bytes, *, key: bytes | None, what: str) -> Standalon
     if len(fields) != 6 or fields[0] != MAGIC:
         raise BadReceipt(f"{what}: invalid standalone receipt", code="MX1602")
     _, opening_, batch_, index, path, raw = fields
-    entries = path if isinstance(path, list) else [None]
+    entries = path if isinstance(path, list) else []
     hashes = [one for one in entries if isinstance(one, bytes) and len(one) == HASH_BYTES]
     if (
         not isinstance(opening_, bytes)
         or not isinstance(batch_, bytes)
         or not isinstance(index, int)
         or isinstance(index, bool)
+        or not isinstance(path, list)
         or len(hashes) != len(entries)
         or len(hashes) > PATH_MAX
         or not isinstance(raw, bytes)

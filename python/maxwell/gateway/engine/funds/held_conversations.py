@@ -109,7 +109,8 @@ class HeldConversations:
             return True
         least = self._unit.measure(request.least)
         is_contended = self.order.may_hold and self.order.open_count > 1
-        if not is_contended or (left := self._unit.funds_left(funds := self._funds())) is None:
+        funds = self._funds() if is_contended else None
+        if funds is None or (left := self._unit.funds_left(funds)) is None:
             # No limit matters, but a conversation that is already held waits for `release`.
             return self.order.admits(conversation, funds=None, least=least, worst=1)
         worst = _worst_case(request.most, funds, left)
