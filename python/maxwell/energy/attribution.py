@@ -10,7 +10,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from maxwell.errors import EnergyError
+from maxwell.errors import EnergyError, InternalError
 from maxwell.units import format_energy
 
 UNATTRIBUTED_PPM_MAX: Final = 50_000
@@ -76,13 +76,18 @@ def attribute(reading: Metered, processes_uj: int, system_uj: int) -> EnergySpli
             f"{reading.idle_uj}, processes {processes_uj}, system {system_uj} uJ"
         )
     rest = reading.metered_uj - processes_uj - reading.idle_uj - system_uj
-    return EnergySplit(
+    split = EnergySplit(
         metered=reading.metered_uj,
         processes=processes_uj,
         idle=reading.idle_uj,
         system=system_uj,
         unattributed=rest,
     )
+    if split.metered != split.processes + split.idle + split.system + split.unattributed:
+        raise InternalError(
+            f"energy components do not sum to the metered total: {split}", code="MX1302"
+        )
+    return split
 
 
 def unattributed_warning(split: EnergySplit, *, provenance: str) -> str | None:
