@@ -93,8 +93,8 @@ def package_tree(extra_packages: Sequence[str], progress: Progress, *, refresh: 
 
     def build(result: Path) -> None:
         with staging_directory() as staging:
-            python = download_python(staging, progress)
             archives = _download(staging, packages, progress)
+            python = download_python(staging, progress)
             _install(archives, result, progress)
             install_python(python, result / "root")
 
