@@ -74,9 +74,10 @@ def shared_sandbox(sandboxed: SandboxedCommand, interpreter: str) -> tuple[str, 
         expose_program(mounts, program)
     for path in tasks.covered:
         mounts.conceal(Path(path))
-    # `site` puts an editable install on the search path only if its directory exists.
+    # `site` puts an editable install on the search path only if its directory exists. It does in a
+    # task that sees just one package in it.
     for path in added_directories(Path(interpreter).parent.parent, environ):
-        if tasks.is_visible(real := real_path(path)) and not mounts.is_visible(real):
+        if os.path.isdir(path) and not mounts.is_visible(real_path(path)):
             mounts.show_empty(mounts.follow(path))
     bubblewrap = recent_bubblewrap()
     return (
