@@ -266,7 +266,7 @@ def test_cards_stay_locked_while_a_killed_engines_job_lives(kind, nvml, tmp_path
         rival = stack.enter_context(
             spawn(
                 "run",
-                *flags,
+                *("--gpus", "2", "--budget", FUNDS),
                 "--",
                 "test",
                 "!",

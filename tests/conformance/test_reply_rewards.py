@@ -6,6 +6,7 @@ import json
 import shutil
 import signal
 import sys
+import sysconfig
 from contextlib import ExitStack, contextmanager
 from importlib.util import find_spec
 from pathlib import Path
@@ -118,14 +119,17 @@ def test_agent_is_paid_for_the_replies_that_it_proves(kind, confine, directory):
 
 @pytest.mark.usefixtures("vm_environment")
 def test_agent_in_a_vm_is_paid(directory):
-    """The working directory holds the packages that an image would normally provide."""
+    """The working directory holds the Python and packages that an image would normally provide."""
     ignored = shutil.ignore_patterns("tests", "docs", "examples", "samples")
     for name in ("maxwell", "numpy", "msgspec", "cbor2", "platformdirs"):
         package = Path(find_spec(name).origin).parent
         for path in (package, package.with_suffix(".libs")):
             if path.is_dir():
                 shutil.copytree(path, directory / path.name, ignore=ignored)
-    run_honest_agent("fleet", directory, vm=True, command=["python3", "honest.py", "9"])
+    unused = shutil.ignore_patterns("test", "site-packages", "include", "share", "*.a")
+    shutil.copytree(sys.base_prefix, directory / "python", symlinks=True, ignore=unused)
+    python = f"python/bin/python{sysconfig.get_python_version()}"
+    run_honest_agent("fleet", directory, vm=True, command=[python, "honest.py", "9"])
 
 
 @pytest.mark.usefixtures("vm_environment")

@@ -166,8 +166,8 @@ def test_resume_adds_the_option_and_keeps_it(way, shared_deployment, provider, t
     done = run(*start, *flags, "--", *agent, "{step}")
     assert FLAG in done.err
     assert not provider.invoice.lines
-    # A task makes four calls, and the refused attempt's judge runs again first.
-    for options, calls in (((FLAG, "--tasks-max=1"), 5), ((), 9)):
+    # A task pays for four calls. The refused attempt's judge runs again, and its reply is reused.
+    for options, calls in (((FLAG, "--tasks-max=1"), 4), ((), 8)):
         done = run("resume", "softened", *where, *options)
         assert (done.code, len(provider.invoice.lines)) == (0, calls), done.err
         assert "of 0.10 USD (soft limit)" in done.err
