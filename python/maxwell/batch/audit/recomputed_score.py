@@ -38,7 +38,7 @@ OTHER_PICK_NOTE: Final = (
     "one above follows from the attempts"
 )
 _conclusion: Final = attrgetter("choice", "rivals", "unscored", "is_priced")
-"""What an audit states of a pick. An earlier build may not have saved the other fields."""
+"""The fields of a pick that an audit checks. An earlier build may not have saved the others."""
 
 
 class ScoreEvidence(NamedTuple):

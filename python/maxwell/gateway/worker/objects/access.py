@@ -2,7 +2,7 @@
 
 A holder pays with a grant, and shares the node's account at the provider with other holders. A
 `Record` names an object's owner, and the last day on which that must be remembered. An operator's
-job may also use objects that nobody owns. A local job, from the node's own machine, may use any.
+job may also use unowned objects. A local job, from the node's own machine, may use any object.
 """
 
 from __future__ import annotations
