@@ -515,12 +515,13 @@ test-node-image: test-node-image-setup ## Boots the node image in QEMU and tests
 DOCGEN := PYTHONPATH=tools:benches $(PY) -m docgen
 
 # PyTorch is only the reference for the accuracy benchmark, so it has its own environment.
+# conda-forge cannot install this version of Transformers with Python 3.14.
 TORCH := build/torch/bin/python
 export MAXWELL_BENCH_TORCH_PYTHON ?= $(CURDIR)/$(TORCH)
 $(CURDIR)/$(TORCH):
 	@if ! command -v micromamba >/dev/null; then \
 		printf 'error: micromamba is not on PATH\n\nhint: install it, or set MAXWELL_BENCH_TORCH_PYTHON to a Python that has torch and transformers\n' >&2; exit 1; fi
-	micromamba create --quiet --yes --prefix '$(CURDIR)/build/torch' --channel conda-forge python=3.14 pytorch-cpu=2.13.0 transformers=5.17.0
+	micromamba create --quiet --yes --prefix '$(CURDIR)/build/torch' --channel conda-forge python=3.11 pytorch-cpu=2.13.0 transformers=5.17.0
 
 BENCH ?=
 .PHONY: bench
