@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 import socket
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,7 @@ from maxwell.client.sync import connect_sync
 from maxwell.records.api.daily_usage import read_daily_usage
 from maxwell.records.api.state_dir import DATABASE_FILE, read_connection_info
 from support.node.metrics import read_metrics
-from support.program import HANG_S, await_true, started
+from support.program import HANG_S, await_true, started, state_of
 
 pytestmark = pytest.mark.native
 
@@ -49,17 +50,33 @@ def test_daemon_reports_to_systemd_and_prometheus(tmp_path: Path) -> None:
     assert day.energy_uj > done.energy_uj
 
 
+def _leave_room_for_one_message(manager: socket.socket) -> None:
+    with suppress(BlockingIOError):
+        while True:
+            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+                sender.sendto(b"filler", socket.MSG_DONTWAIT, manager.getsockname())
+    manager.recv(4096)
+
+
 def test_watchdog_abort_prints_traceback(tmp_path: Path) -> None:
-    """The watchdog's SIGABRT makes the daemon print a traceback of every thread."""
+    """The watchdog's SIGABRT makes a hung daemon print where it hangs.
+
+    The daemon blocks on its second notification, `READY=1`. One that still ran could be starting a
+    thread, at which Python's fault handler gives up.
+    """
     options = ("up", "--state", str(tmp_path / "node"), "--no-web-ui", "--cells", "1")
-    with started(*options, cwd=tmp_path, env={"WATCHDOG_USEC": "9000000"}) as node:
-        await_true(
-            "the daemon is serving",
-            lambda: read_connection_info(tmp_path / "node"),
-            while_runs=node,
-        )
-        node.send_signal(signal.SIGABRT)
-        assert node.wait(HANG_S) == -signal.SIGABRT
+    environ = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "9000000"}
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(environ["NOTIFY_SOCKET"])
+        _leave_room_for_one_message(manager)
+        with started(*options, cwd=tmp_path, env=environ) as node:
+            await_true(
+                "the daemon hangs",
+                lambda: read_connection_info(tmp_path / "node") and state_of(node.pid) == "S",
+                while_runs=node,
+            )
+            node.send_signal(signal.SIGABRT)
+            assert node.wait(HANG_S) == -signal.SIGABRT
     assert "maxwell/node/main_loop.py" in (tmp_path / "stderr").read_text()
 
 

@@ -147,13 +147,18 @@ def command_cell_of(pid: int) -> int:
     return cell
 
 
-def is_running(pid: int) -> bool:
-    """Returns whether a process exists and is not a zombie."""
+def state_of(pid: int) -> str:
+    """Returns the letter that `ps` shows for a process's state, or `X` if it does not exist."""
     try:
         status = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
-        return False
-    return status.rpartition(")")[2].split()[0] not in {"Z", "X"}
+        return "X"
+    return status.rpartition(")")[2].split()[0]
+
+
+def is_running(pid: int) -> bool:
+    """Returns whether a process exists and is not a zombie."""
+    return state_of(pid) not in {"Z", "X"}
 
 
 def events_so_far(directory: Path) -> list[dict[str, Any]]:
