@@ -1,7 +1,7 @@
 """Decides which trials of a race run, pause and stop. Live races and replays share it.
 
 The trial with the highest score runs. A new trial starts when all others score less than it would,
-and a paused trial stops when its rent outweighs its chance. See docs/design/races.md.
+and a paused trial stops when its rent outweighs its chance. See docs/reference/races.md.
 
 The scores are:
 
