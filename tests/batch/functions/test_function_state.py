@@ -205,6 +205,16 @@ def test_module_that_starts_its_batch_on_import_is_refused(run):
     assert "it starts this batch on import" in run("import experiment", experiment=module)
 
 
+def test_comparing_a_library_does_not_load_its_lazy_parts(run):
+    script = """
+        import openai, sys
+        before = set(sys.modules)
+        jobs(lambda row: [openai.__version__])
+        print(json.dumps([name for name in sys.modules.keys() - before if "openai" in name]))
+    """
+    assert printed(run(script)) == []
+
+
 def test_comparing_a_module_does_not_repeat_its_model_call(run):
     script = """
         import socket

@@ -150,7 +150,7 @@ class ModuleStates:
         if kind.__module__ in self._own:
             return False
         is_special = kind.__reduce__ is not object.__reduce__ and not callable(value)
-        return is_special or not (_variables(value) or _slots(value))
+        return is_special or not (_variables(value) or _slots(value) or _is_proxy(kind))
 
     def _split(self, path: Path, value: Any) -> tuple[str, dict[Step, Any]]:
         """Returns what else describes a value, and its parts."""
@@ -200,6 +200,11 @@ def _kind(value: object) -> Any:
 def _is(value: object, kinds: Any) -> bool:
     """Unlike `isinstance`, it does not wake a lazy proxy."""
     return issubclass(type(value), kinds)
+
+
+def _is_proxy(kind: type) -> bool:
+    """Pickling one wakes it. Those in OpenAI's SDK then import hundreds of modules."""
+    return any(_is(vars(base).get("__class__"), property) for base in kind.__mro__)
 
 
 def _variables(value: Any) -> dict[str, Any]:
