@@ -62,6 +62,14 @@ ENDINGS = {
     "pool": "import concurrent.futures as f\nf.ThreadPoolExecutor().submit(print, 'late')",
     "finalizer": "class Last:\n def __del__(self): print('freed')\nlast = Last()",
     "library's finalizer": "import finalized",
+    "finalizer that needs its module": (
+        "WORD = 'freed'\nclass Last:\n def __del__(self): print(WORD, lib.__name__)\nlast = Last()"
+    ),
+    "finalizer kept by a library": "class Last:\n def __del__(self): print(1)\nlib.last = Last()",
+    "finalizer that imports its module": (
+        "open('own.py', 'w').write('print(1)\\nclass Last:\\n def __del__(self):\\n'\n"
+        " '  try: import own\\n  except ImportError: print(2)\\nlast = Last()')\nimport own"
+    ),
     "generator": "def run():\n try: yield\n finally: print('closed')\nnext(open_ := run())",
     "lost error": (
         "import asyncio\nloop = asyncio.new_event_loop(); kept = loop.create_future()\n"
@@ -118,6 +126,44 @@ def test_untested_version_of_python_starts_the_ordinary_way(project):
 
 def test_missing_script_has_the_interpreters_message(project):
     assert {result.code for result in project.run_both(tasks=FEW)} == {2}
+
+
+LEFT_OPEN = {
+    "file": "log = open(sys.argv[1], 'w'); log.write('saved')",
+    "file in a cycle": (
+        "import __main__\ndef unused(): pass\nlog = open(sys.argv[1], 'w'); log.write('saved')"
+    ),
+    "file of an own module": "import own; own.log.write('saved')",
+    "finalizer": (
+        "class Last:\n def __del__(self): self.log.write('saved'); self.log.close()\n"
+        "last = Last(); last.log = open(sys.argv[1], 'w')"
+    ),
+    "database": (
+        "import sqlite3; base = sqlite3.connect(sys.argv[1] + '.db')\n"
+        "base.execute('CREATE TABLE t (n)'); open(sys.argv[1], 'w').write('saved')"
+    ),
+    "event loop": (
+        "import asyncio, os; vars(os).pop('pidfd_open', None)\n"
+        "lib.loop = asyncio.new_event_loop(); open(sys.argv[1], 'w').write('saved')"
+    ),
+}
+
+
+@pytest.mark.parametrize("name", LEFT_OPEN)
+def test_task_that_leaves_something_open_does_not_free_the_libraries(project, name):
+    """That would copy all of their pages, which takes seconds for a large SDK."""
+    witness = """
+        import functools, os, weakref
+        class Witness: pass
+        witness = Witness()
+        os.watch = weakref.ref(witness, functools.partial(print, "freed"))
+    """
+    project.install("lib.py", witness)
+    project.write("own.py", "import sys; log = open(sys.argv[1], 'w')")
+    project.write("agent.py", f"import lib, sys\n{LEFT_OPEN[name]}\n")
+    assert {(result.code, result.stdout) for result in project.run()} == {(0, "")}
+    assert project.shared("lib") == SHARED
+    assert {(project.directory / task).read_text() for task in TASKS} == {"saved"}
 
 
 def test_unclosed_files_are_complete(project):

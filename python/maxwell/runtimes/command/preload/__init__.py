@@ -9,5 +9,5 @@
 - A launcher such as `uv run` runs once and reports the interpreter that it chose, because a copy of
   its rules would go wrong with each of its releases.
 - A fork skips the interpreter's teardown, which would copy all shared pages, unless a file is open
-  or an object has a finalizer.
+  or an object has a finalizer once the task's own modules have been freed.
 """

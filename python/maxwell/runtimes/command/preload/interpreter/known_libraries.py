@@ -69,6 +69,7 @@ SIGNAL_SOCKET_OWNERS: Final = ("litellm.rust_bridge",)
 QUIET_FINALIZERS: Final = (
     *("_socket", "anthropic", "asyncio.base_events", "httpcore", "httpx", "langchain_openai"),
     *("asyncio.selector_events", "httpcore2", "httpx2", "litellm", "openai"),
+    "asyncio.unix_events",  # Each loop has a child watcher if Python lacks `os.pidfd_open`.
     *("importlib._common", "importlib.resources"),  # `certifi` leaves a generator of theirs open.
     *("prompt_toolkit.input.vt100_parser", "prompt_toolkit.key_binding.key_processor"),
 )

@@ -1,22 +1,26 @@
 """Ends a task as its interpreter would.
 
 A full shutdown frees every object, for which a fork has to copy nearly all shared memory. It takes
-place only if it could have a visible effect: a file is still open, or an object has a finalizer.
+place only if it could have a visible effect: a file is still open, or an object has a finalizer,
+even after the task's own modules have been freed.
 """
 
 from __future__ import annotations
 
 import atexit
+import ctypes
 import gc
 import io
 import os
 import stat
 import sys
+import weakref
 from contextlib import suppress
-from types import AsyncGeneratorType, CoroutineType, GeneratorType
+from types import AsyncGeneratorType, CoroutineType, GeneratorType, ModuleType
 from typing import Any, Final, NoReturn
 
 from .known_libraries import QUIET_FINALIZERS, is_among
+from .libraries import attributes_of, is_users
 from .system import LIBC, open_descriptors
 
 _INTERRUPTED: Final = -1
@@ -52,11 +56,47 @@ def shut_down(code: int, *, has_shared_finalizers: bool) -> NoReturn:
     if threading := sys.modules.get("threading"):
         threading._shutdown()
     atexit._run_exitfuncs()  # pyright: ignore[reportPrivateUsage]
-    if has_shared_finalizers or _has_open_file() or has_finalizers() or not _flush_streams():
+    needs_teardown = has_shared_finalizers
+    if not needs_teardown and _has_unfinished_work():
+        _free_own_modules()
+        needs_teardown = _has_unfinished_work()
+    if needs_teardown or not _flush_streams():
         gc.unfreeze()
         sys.exit(code)
     LIBC.fflush(None)
     os._exit(code)
+
+
+def _has_unfinished_work() -> bool:
+    return _has_open_file() or has_finalizers()
+
+
+def _free_own_modules() -> None:
+    """Takes the first steps of the interpreter's shutdown, but only for the user's code."""
+    modules: dict[str, Any] = sys.modules
+    own = {
+        name: weakref.ref(module)
+        for name, module in modules.copy().items()
+        if type(module) is ModuleType and _is_own(module)
+    }
+    _unfreeze(modules.get("__main__"))
+    gc.collect()  # It also puts each file before its buffer, which must be closed later.
+    modules.update(dict.fromkeys(own))
+    gc.collect()
+    modules.update({name: survivor() for name, survivor in own.items()})
+
+
+def _is_own(module: ModuleType) -> bool:
+    attributes = attributes_of(module)
+    return attributes.get("__name__") == "__main__" or is_users(attributes.get("__spec__"))
+
+
+def _unfreeze(module: object) -> None:
+    """Lets the collector free a module of the shared process. `gc.unfreeze` affects all objects."""
+    if type(module) is ModuleType:
+        for one in map(ctypes.py_object, (module, vars(module))):
+            LIBC.PyObject_GC_UnTrack(one)
+            LIBC.PyObject_GC_Track(one)
 
 
 def _flush_streams() -> bool:
