@@ -14,7 +14,7 @@ from maxwell.engine.core.spending_limits import (
     taxes_erasure,
     warn_of_default_budget,
 )
-from maxwell.engine.drivers.process.launch_setup import CommandDriver, prepare_launch
+from maxwell.engine.drivers.process.launch_setup import CommandDriver, launch_config, prepare_launch
 from maxwell.errors import MaxwellError
 from maxwell.records.exit_status import run_timeout
 from maxwell.runtimes.command.handle import chosen_meter
@@ -127,9 +127,14 @@ class DirectDriver(CommandDriver):
         ready({"main": pid})
 
     def _prepare_launch(self, entry: ProcessEntry) -> LaunchSpec:
-        command = self._command
+        command, config = self._command, launch_config(entry)
         return prepare_launch(
-            entry, self._calls, command.environ, cwd=command.cwd, confinement=command.confinement
+            entry,
+            config,
+            self._calls,
+            command.environ,
+            cwd=command.cwd,
+            confinement=command.confinement,
         )
 
     def send_ceiling(self) -> None:

@@ -114,18 +114,19 @@ def needs_gateway(spec: ProcessConfig, environ: Mapping[str, str]) -> bool:
 
 def open_services(
     entry: ProcessEntry,
+    config: ProcessConfig,
     calls: GatewayManager | None,
     environ: Mapping[str, str],
     *,
     cwd: str | None,
     confinement: Confinement | None,
 ) -> HostServices:
-    """Opens the command's model gateway if it needs one.
+    """Opens the command's model gateway if it needs one. `config` is its `launch_config`.
 
     Raises:
         MaxwellError: an allowed host is invalid, or a limit cannot be enforced.
     """
-    network = _network_policy(launch_config(entry), environ, entry.endpoints.proxy_link, entry.pid)
+    network = _network_policy(config, environ, entry.endpoints.proxy_link, entry.pid)
     if calls is not None:
         passed = confinement.env if confinement is not None and entry.config.allow_hosts else ()
         environ = with_passed_keys(calls.start(entry, environ), environ, passed)
@@ -140,23 +141,23 @@ def open_services(
 
 def prepare_launch(
     entry: ProcessEntry,
+    config: ProcessConfig,
     calls: GatewayManager | None,
     environ: Mapping[str, str],
     *,
     cwd: str | None,
     confinement: Confinement | None,
 ) -> LaunchSpec:
-    """Opens the command's model gateway if it needs one, and wraps it in its sandbox.
+    """Calls `open_services`, and wraps the command in its sandbox.
 
     Raises:
         MaxwellError: the command cannot be sandboxed, or its limit cannot be enforced.
     """
-    config = launch_config(entry)
     argv, limit = config.command, config.memory_max_bytes
     if entry.config.judge and (config.confine or config.folder != config.judge_folder):
         argv, environ, confinement = _with_own_files(entry, argv, environ, confinement)
     host_environ, network, sockets = open_services(
-        entry, calls, environ, cwd=cwd, confinement=confinement
+        entry, config, calls, environ, cwd=cwd, confinement=confinement
     )
     if entry.launch.withheld_keys and entry.calls is not None:
         from maxwell.gateway.engine.bypass.real_keys import RealKeys

@@ -218,7 +218,7 @@ class VmDriver(ProcessDriver):
             entry.vm.starts_dormant = entry.vm.is_broke or entry.job.is_paused_by_user
         cwd = os.path.realpath(self._directory_of(entry.config))
         try:
-            environ, confinement = self._host_settings(entry)
+            environ, confinement = self._host_settings(entry, launch_config(entry))
             services = open_vm_services(
                 entry, self._calls, environ, cwd=cwd, confinement=confinement
             )

@@ -166,7 +166,8 @@ def open_vm_services(
 
         command = read_manifest(vm.checkpoint).command
         vm.gateway_key, vm.gateway_port = gateway_key(command.environ), command.gateway_port
-    return open_services(entry, calls, environ, cwd=cwd, confinement=confinement)
+    config = launch_config(entry)
+    return open_services(entry, config, calls, environ, cwd=cwd, confinement=confinement)
 
 
 def _owner_ports(entry: ProcessEntry) -> tuple[int, ...]:
