@@ -429,6 +429,14 @@ $(HARNESSES_STAMP): | $(BASE_STAMP) $(HARNESS_PYTHON)
 	@$(INSTALL) $(FRAMEWORKS)/harnesses --requirement requirements/harnesses.txt
 	@mkdir -p $(@D) && touch $@
 
+INSPECT_STAMP := build/stamps/inspect-$(call pins,requirements/inspect.txt)
+$(INSPECT_STAMP): | $(BASE_STAMP)
+	@rm -f build/stamps/inspect-*
+	@echo "Installing Inspect into $(FRAMEWORKS)"
+	@$(HOST_PYTHON) -m venv --clear --without-pip $(FRAMEWORKS)/inspect
+	@$(INSTALL) $(FRAMEWORKS)/inspect --requirement requirements/inspect.txt
+	@mkdir -p $(@D) && touch $@
+
 HARBOR_STAMP := build/stamps/harbor-$(call pins,requirements/harbor.txt)
 $(HARBOR_STAMP): | $(BASE_STAMP)
 	@rm -f build/stamps/harbor-*
@@ -448,7 +456,7 @@ $(FRAMEWORKS)/llama/bin/llama-server:
 
 PYTEST_ARGS ?=
 .PHONY: test-sdk-setup test-frameworks-setup test-frameworks
-test-sdk-setup: $(FRAMEWORKS_STAMP) $(HARNESSES_STAMP)
+test-sdk-setup: $(FRAMEWORKS_STAMP) $(INSPECT_STAMP)
 test-frameworks-setup: $(DEV_STAMP) build $(FRAMEWORKS_STAMP) $(HARNESSES_STAMP) $(HARBOR_STAMP) $(FRAMEWORKS)/model.gguf $(LLAMA_SERVER)
 	@.ci/system-packages bwrap ip skopeo umoci
 

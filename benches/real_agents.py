@@ -12,8 +12,8 @@ last. Maxwell has a judge and a hard total of twice the invoice. The programs ar
 
 A run follows a task that fills the bytecode caches, and counts only if it solves every task. CPU
 time is what one more task adds to the whole process tree; about half of a confined task's is
-bubblewrap's. Memory is the tree's proportional set size. `requirements/frameworks.txt` and
-`requirements/harnesses.txt` pin the libraries.
+bubblewrap's. Memory is the tree's proportional set size. `requirements/inspect.txt` and
+`requirements/frameworks.txt` pin the libraries.
 
 `python benches/real_agents.py [CASE…] [--smoke] [--tasks N] [--connections N…] [--python PATH]`
 """
@@ -82,8 +82,8 @@ WAYS: Final = {
     "confine": Way("`--confine`", lambda o: limited(o.python, "openai", *CONFINED), 0.6),
     "function": Way("Functions", lambda _: (sys.executable, "agent/function_batch.py", TOTAL)),
     "node": Way("On a node", _on_node),
-    "langchain": Way("LangChain", lambda o: limited(o.langchain_python, "langchain")),
-    "litellm": Way("LiteLLM", lambda o: limited(o.litellm_python, "litellm")),
+    "langchain": Way("LangChain", lambda o: limited(o.frameworks_python, "langchain")),
+    "litellm": Way("LiteLLM", lambda o: limited(o.frameworks_python, "litellm")),
 }
 
 
@@ -233,7 +233,7 @@ DEFAULT_CASES: Final = ("default", "confine", "threads", "true", "memory")
 
 def parse_arguments() -> Namespace:
     """Parses the options. A smoke test runs every case unless some are named."""
-    harnesses, frameworks = (str(FRAMEWORKS / one / "bin/python") for one in ("harnesses", "venv"))
+    inspect, frameworks = (str(FRAMEWORKS / one / "bin/python") for one in ("inspect", "venv"))
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     add = parser.add_argument
     add("cases", nargs="*", metavar="CASE", help=", ".join(CASES))
@@ -241,17 +241,16 @@ def parse_arguments() -> Namespace:
     add("--tasks", type=int, default=500)
     add("--connections", type=int, nargs="*", default=[64, 128, 256], help="those of Inspect")
     add("--waiting", type=int, default=300, help="the agents of `memory`")
-    add("--python", default=harnesses, help="an interpreter with OpenAI's SDK and Inspect")
-    add("--litellm-python", default=harnesses)
-    add("--langchain-python", default=frameworks)
+    add("--python", default=inspect, help="an interpreter with OpenAI's SDK and Inspect")
+    add("--frameworks-python", default=frameworks, help="one with LangChain and LiteLLM")
     options = parser.parse_args()
     if unknown := set(options.cases) - CASES.keys():
         parser.error(f"unknown case: {min(unknown)}")
     if options.smoke:
         options.tasks, options.connections, options.waiting = 2, [2], 2
     options.cases = options.cases or (CASES if options.smoke else DEFAULT_CASES)
-    others = {"litellm": options.litellm_python, "langchain": options.langchain_python}
-    for python in (options.python, *(others[case] for case in options.cases if case in others)):
+    uses_frameworks = not {"langchain", "litellm"}.isdisjoint(options.cases)
+    for python in (options.python, options.frameworks_python)[: 1 + uses_frameworks]:
         if not os.path.isabs(python) or not os.path.exists(python):
             parser.error(f"no interpreter at the absolute path {python}; run `make test-sdk-setup`")
     return options
