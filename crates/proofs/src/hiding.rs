@@ -1,5 +1,11 @@
 //! Parameters of hiding proofs. Prover and verifier derive them from the header and batch size.
 //!
+//! - A *pad* is a committed random element that is added to one element of a prover message. The
+//!   verifier's equations then become linear in the pads, and one *linear test* proves them all.
+//! - A *mask* is a set of random rows that hides an opening's row combination, or the linear test.
+//! - *Blinding coefficients* extend each row and salts prefix each leaf, so that the opened columns
+//!   and their Merkle paths reveal nothing.
+//!
 //! All Merkle trees are opened at the same random positions. *External* commitments (weights and
 //! hidden inputs) have codewords of length `n_w`. The witness commitment (values, masks and
 //! one-time pads) has length `n_a = n_w / 2^fold`, so external position `q` maps to witness
@@ -96,6 +102,9 @@ impl PadLayout {
     }
 
     /// Computes an inference proof's layout: exact before the openings, an upper bound for them.
+    ///
+    /// It counts message elements in the order of `reduce_to_claims` in `verifier.rs`: lookup tree,
+    /// witness blocks, operations and output. A change to those messages must be repeated here.
     fn count(architecture: &Architecture, batch: usize, hides_input: bool, claims: usize) -> Self {
         let mut pairs = Vec::new();
         let mut next = 0;
@@ -218,6 +227,7 @@ impl HidingParams {
         Self::optimize(security, blocks, external, &pads, LOG_PACKED_COLUMNS, 12)
     }
 
+    /// Chooses the widths of witness rows and pad rows that minimise proof size plus encoding work.
     fn optimize(
         security: Security,
         blocks: &[Block],
@@ -234,6 +244,7 @@ impl HidingParams {
         let mut best: Option<(u64, Self)> = None;
         for log_columns in widths {
             for log_pad_columns in 5..=log_columns.min(log_pad_columns_max) {
+                // The linear test polynomial is the longest, so it determines the code's length.
                 let tested = (1 << log_pad_columns) + (1 << log_columns) + queries;
                 let Some(log_length) = min_log_length(security, tested, queries, longest) else {
                     continue;

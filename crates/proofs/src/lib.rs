@@ -8,6 +8,11 @@
 //! committed vectors fit, but costs and counts that have not been checked against a limit need
 //! `u64`. Overflow checks do not detect bits that a cast or a left shift discards.
 //!
+//! `F` is the base field and `E` the extension field of the challenges. A *claim* asserts the value
+//! of a vector's multilinear extension at a point, and an *opening* proves claims on a commitment.
+//! Committed vectors are *blocks*. The witness's blocks are also called `columns`, which are not
+//! the columns of a commitment's matrix. `hiding.rs` defines the terms of zero-knowledge proofs.
+//!
 //! # References
 //!
 //! - Sum-check: Goldwasser, Kalai and Rothblum (2008); Thaler (2013); Gruen (2024).

@@ -44,7 +44,6 @@ impl Salts {
         }
     }
 
-    /// The salt of one leaf.
     pub(crate) fn of(&self, leaf: usize) -> [u8; SALT] {
         let mut salt = [0; SALT];
         self.fill(leaf, &mut salt, SALT);

@@ -34,6 +34,8 @@ impl<'a, E: Extension> TermWeights<'a, E> {
         Self { point, middle, top: mle::eq_table(high), prefixes: Vec::new() }
     }
 
+    /// Returns the term's coefficient times two eq factors: of its point with the low coordinates
+    /// (`inside`), and of its offset with the high ones (`place`). Updates the cached prefixes.
     pub(crate) fn of(&mut self, term: &Term<E>) -> E {
         let bits = term.point.len();
         let pairs = self.prefixes.iter().zip(&term.point);

@@ -338,7 +338,6 @@ fn hash_strip(
     }
 }
 
-/// Adds one vector to another.
 pub(crate) fn add<E: Extension>(out: &mut [E], other: &[E]) {
     for (sum, value) in out.iter_mut().zip(other) {
         *sum += *value;

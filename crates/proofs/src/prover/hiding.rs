@@ -43,6 +43,7 @@ pub(super) fn prove<E: Extension>(
     let (header, hides) = (&prepared.header, input.is_some());
     let blocks = commitment_layout::all_columns(&header.architecture, statement.batch, hides);
     let values = blocks.iter().map(|(column, _)| lookup_leaves::column(trace, *column)).collect();
+    // The external commitments are the weights, if the model has any, then a hidden input.
     let has_weights = plan.external.len() > usize::from(hides);
     let external: Vec<&LigeroCommitment> =
         has_weights.then_some(&prepared.weights).into_iter().chain(input).collect();

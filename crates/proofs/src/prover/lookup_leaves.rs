@@ -1,4 +1,9 @@
 //! The committed columns of a proof and the leaves of its lookup argument.
+//!
+//! A leaf is a fraction `p/q` with `q = alpha − (tag + folding·key + folding²·value)`, where
+//! `alpha` and `folding` are challenges. The tag is 0 for the byte range, `id + 1` for a table, and
+//! the next number for a hidden input's range. A lookup has `p = 1`, and a table entry has minus
+//! its number of lookups, so the leaves sum to zero if every lookup is in its table.
 
 use rayon::prelude::*;
 
@@ -70,6 +75,7 @@ pub(crate) fn level<E: Extension>(
     let bytes: Vec<E> = (0..256).map(byte).collect();
     let multiplicities = |count: &u32| -E::from(F::from_u64(u64::from(*count)));
     let (mut p, mut q) = (Vec::with_capacity(segments.len), Vec::with_capacity(segments.len));
+    // Lookups extend only `q`. Each `p.resize` adds their numerators of 1.
     for (segment, log, _) in &segments.parts {
         match segment {
             Segment::TableLookups(op) => {

@@ -59,6 +59,8 @@ fn open<E: Extension>(
     let extra = if masks.is_empty() { &committed.extra } else { masks };
     let claim_weights = channel.challenge().powers(all.len());
     let groups = evaluation_claims::groups(matrix, all);
+    // Each group is a vector of weights and one of values. Their inner product is the weighted sum
+    // of the group's claims.
     let mut pairs: Vec<(Vec<E>, Vec<E>)> = groups
         .iter()
         .map(|group| match group {
@@ -91,6 +93,7 @@ fn open<E: Extension>(
     let point = sumcheck::products(channel, "column round", matrix.log_columns, &mut pairs);
     channel.send("column values", pairs.iter().map(|(_, vector)| vector[0]).collect());
 
+    // The proximity row is a random combination of all rows. It shows that they are codewords.
     let random = mle::eq_table(&channel.challenges(log2_ceil(matrix.total_rows())));
     let proximity = committed.combine_all(&random[..matrix.total_rows()], extra);
     channel.send("proximity value", vec![mle::evaluate(&proximity, &point)]);

@@ -1,5 +1,10 @@
-//! Per-proof randomness for hiding: pads, masks, blinding coefficients and salts. All are derived
-//! from one fresh OS seed, which is then discarded.
+//! Per-proof randomness for hiding, derived from one fresh OS seed, which is then discarded.
+//!
+//! A *pad* is added to one element of a prover message. A *mask* is a set of random rows that is
+//! added to a row combination or to the linear test. *External* commitments, to the weights and to
+//! a hidden input, are separate from the witness's. The witness commitment binds all pads and masks
+//! before the first challenge. `crate::hiding` has the other terms and the layout, and
+//! `run_protocol` in `prover/hiding.rs` has the order of the steps.
 
 use rayon::prelude::*;
 
@@ -53,6 +58,7 @@ impl ExternalMasks {
             let mut leaves = vec![0; count * width];
             salts.fill(first, &mut leaves, width);
             for (row, word) in words.iter().enumerate() {
+                // A leaf is a salt followed by every mask row's value at one position.
                 let values = word[first..].iter().map(|value| value.to_u64().to_le_bytes());
                 for (leaf, value) in leaves.chunks_exact_mut(width).zip(values) {
                     leaf[SALT + 8 * row..][..8].copy_from_slice(&value);
@@ -109,7 +115,11 @@ impl<E: Extension> BlindedWitness<E> {
     }
 }
 
-/// Samples the pads and computes their products.
+/// Samples the pads, and computes the product of each pair whose messages the verifier multiplies.
+///
+/// The pairs' first and second pads are the values of polynomials U and V, so the products are
+/// values of `W = U·V`. W has twice the degree, and needs values on the large domain's second half
+/// (the odd points) too. `constrain_pad_products` in `verifier/hiding.rs` checks W.
 fn pads<E: Extension>(layout: &PadLayout, source: &mut FieldRng) -> Vec<E> {
     let mut pads = vec![E::ZERO; layout.len()];
     for pad in &mut pads[..layout.messages] {
@@ -148,7 +158,7 @@ fn masks(plan: &HidingParams, source: &mut FieldRng) -> Vec<Vec<F>> {
         .map(|_| source.elements(plan.columns.message))
         .collect();
     // The mask of the linear test must not change the coefficient that is tested:
-    // m_0 + X^(P − 1)·m_1 has m_0[P − 1] + m_1[0] there.
+    // m_0 + X^(P − 1)·m_1 has m_0[P − 1] + m_1[0] there, where P is `pad_columns`.
     let position = plan.pad_columns() - 1;
     let (low, high) = rows[plan.mask_rows()..].split_at_mut(plan.security.degree());
     for (low, high) in low.iter_mut().zip(high) {

@@ -30,6 +30,8 @@ impl Rows<'_> {
     /// Returns the same leaf hashes as a commitment that keeps its codewords.
     pub(super) fn hash_columns(&self, salts: Option<&Salts>, mask_roots: &[Digest]) -> Vec<Digest> {
         let (domain, columns) = (Domain::new(self.matrix.log_length), self.matrix.columns());
+        // A leaf's 64-bit words are a salt (`before`), one per row, a mask root (4) and padding.
+        // Only hiding commitments have more than the rows.
         let before = if salts.is_some() { SALT / 8 } else { 0 };
         let used = before + self.count + if mask_roots.is_empty() { 0 } else { 4 };
         let words = if salts.is_some() { merkle::padded(8 * used) / 8 } else { used };

@@ -76,6 +76,7 @@ impl Architecture {
             ));
         }
         let (queries, keys) = (self.heads * self.head_size, self.key_heads * self.head_size);
+        // The factors approximate how many 16-bit cells `constraints.rs` declares for each value.
         let rope = if self.rope_frequencies.is_empty() { 0 } else { 2 * (queries + keys) };
         let mlp = self.hidden * if self.gated { 5 } else { 3 };
         let advice = 40 + 9 * self.heads;

@@ -1,4 +1,6 @@
 //! Names of tensors, which the weight file, the engine and the constraints share.
+//!
+//! A *tile* is a run of up to `TILE` token positions, which has its own tensors and constraints.
 
 use std::fmt;
 

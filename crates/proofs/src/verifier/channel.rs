@@ -8,7 +8,6 @@ use crate::transcript::Transcript;
 
 /// An operand of the verifier's equations: a plain element or one masked by one-time pads.
 pub(crate) trait Value<E>: Clone + Add<Output = Self> + Sub<Output = Self> {
-    /// A public element.
     fn public(element: E) -> Self;
     /// The product with a public element.
     fn times(&self, factor: E) -> Self;
@@ -55,7 +54,6 @@ pub(crate) trait Channel<E: Extension> {
         values.try_into().map_err(|_| ProofError::Rejected("unexpected message length"))
     }
 
-    /// Several challenges.
     fn challenges(&mut self, count: usize) -> Vec<E> {
         (0..count).map(|_| self.challenge()).collect()
     }

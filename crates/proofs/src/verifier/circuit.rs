@@ -1,5 +1,10 @@
 //! Verifies that a committed witness satisfies a circuit.
 //!
+//! A *task* is one batch of lookups or one constraint, which is tested at a random point.
+//! Sum-checks replace each product with claims on its operands, until only linear claims on the
+//! witness and the weights remain. `batch` reduces those to one evaluation of each, which an
+//! opening proves.
+//!
 //! # Soundness
 //!
 //! The witness is fixed by its commitment before any challenge. If it violates a task, that task

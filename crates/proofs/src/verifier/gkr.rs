@@ -1,4 +1,8 @@
 //! Verifies the tree of fractions of the lookup argument.
+//!
+//! Each node `p/q` is the sum of its children `pl/ql` and `pr/qr`. From the root down, the
+//! challenge `lambda` merges the claims on a level's `p` and `q`, a sum-check reduces them to the
+//! children, and the challenge `low` merges left and right into claims on the next level.
 
 use super::channel::{Channel, Value};
 use super::sumcheck;

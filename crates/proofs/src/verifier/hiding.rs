@@ -1,6 +1,8 @@
 //! Verifies hiding proofs: runs the plain protocol on masked messages, then checks all deferred
 //! equations with one linear test.
 //!
+//! `crate::hiding` defines pads, masks, external commitments and the linear test.
+//!
 //! # Soundness
 //!
 //! This extends the argument in `opening.rs`. The pads and their products are rows of the witness

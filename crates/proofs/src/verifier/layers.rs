@@ -1,5 +1,10 @@
 //! Verifies the reduction from a claim on an operation's output to claims on its weights and
 //! inputs. See `prover/layers.rs` and docs/design/proofs.md.
+//!
+//! The lookup argument leaves a claim on each operation's quotients and remainders, which `scaled`
+//! turns into one on `accumulator·multiplier`. `verify` removes the multiplier and the bias, and a
+//! sum-check over the inner dimension k splits a product into a claim on each factor. A point lists
+//! the last axis's coordinates first and the batch's last.
 
 use super::channel::{Channel, Value};
 use super::sumcheck;

@@ -1,4 +1,7 @@
 //! The lookup argument's final check: the leaves must match the tables and committed columns.
+//!
+//! A leaf is a fraction, defined in `prover/lookup_leaves.rs`. `values` holds the prover's claimed
+//! evaluation of each committed column at the leaves' point, which the opening proves later.
 
 use super::channel::{Channel, Value};
 use super::gkr::Leaves;

@@ -1,5 +1,9 @@
 //! Verifies a batched opening of a matrix commitment.
 //!
+//! A sum-check reduces the claims to one combination of the rows, which the prover sends (see
+//! `evaluation_claims.rs`). Random columns of the encoded matrix must then match that combination's
+//! codeword. A row has C values, and the code has length n and rate ρ.
+//!
 //! # Soundness
 //!
 //! Let δ = (1 − ρ)/2.

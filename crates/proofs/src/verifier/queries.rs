@@ -1,5 +1,9 @@
 //! The query phase of a hiding proof: opens every tree at the same random positions and checks each
 //! column against the prover's messages.
+//!
+//! Each external column (see `crate::hiding`) plus its mask must match that commitment's row
+//! combination. The masks' paths lead to subtree roots, which the witness tree's leaves must
+//! contain.
 
 use super::channel::Reader;
 use super::opening::{self, RowCombination};

@@ -29,6 +29,7 @@ pub(super) fn prove<E: Extension>(
     vector: &PackedTensors,
     claims: Vec<Vec<Term<E>>>,
 ) -> Claim<E, E> {
+    // Terms with the same low coordinates share one pair of tables in the first rounds.
     let powers = channel.challenge().powers(claims.len());
     let mut groups: BTreeMap<Vec<u8>, Vec<Term<E>>> = BTreeMap::new();
     for (terms, power) in claims.into_iter().zip(powers) {

@@ -1,4 +1,9 @@
 //! Tabulates an expression over some axes while the others are bound to a point.
+//!
+//! `Table::add` walks the expression from the top with a list of *targets*: the table offsets to
+//! which each value below is added, with their factors. A free axis maps its indices to different
+//! offsets. A bound axis maps them all to one, weighted by `eq(point, index)`. Only the operands of
+//! a product get tables of their own.
 
 use super::Assignment;
 use crate::circuit::expression::{self, Axis, Expr, Index, Node, Point, Product};

@@ -1,4 +1,7 @@
 //! The fraction trees of eight blocks of leaves, one per SIMD lane.
+//!
+//! This is the SIMD form of `finish_layer` in `gkr.rs`. A round sums `eq·(p + λ·q)` over a level,
+//! where each node has `p = pl·qr + pr·ql` and `q = ql·qr` in terms of its left and right children.
 
 #![allow(clippy::inline_always, reason = "a loop has to be compiled where its vectors are allowed")]
 

@@ -1,4 +1,9 @@
 //! Constraints of attention for one tile of queries.
+//!
+//! The prover commits to each row's maximum score, and to each score's distance below it as
+//! `index + EXCESS_UNIT·excess`. A table maps the index to its exponential, the weight. A masked
+//! key has `MASK_DISTANCE` added, so that its weight is zero. A committed reciprocal of the row's
+//! total weight then normalises the mixed values.
 
 use std::sync::Arc;
 

@@ -49,7 +49,8 @@ impl Builder<'_> {
         result
     }
 
-    /// Requires 0 ≤ `slack` ≤ `bound`, where the bound is below 2^32.
+    /// Requires 0 ≤ `slack` ≤ `bound`, where the bound is below 2^32. Bounding the remainder of a
+    /// division or square root in this way leaves only the correctly rounded result.
     pub(super) fn require_bounded(
         &mut self,
         site: Site,

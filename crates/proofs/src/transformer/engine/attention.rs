@@ -120,7 +120,8 @@ impl Pass<'_> {
         self.rescale(site, sums, MIX_SHIFT, ACTIVATION_BITS)
     }
 
-    /// Turns rows of `slots` query–key products into unnormalised attention weights.
+    /// Turns rows of `slots` query–key products into unnormalised attention weights, by looking up
+    /// each score's distance below its row's maximum. See `constraints/attention.rs` for the wires.
     fn softmax(
         &self,
         site: Site,

@@ -1,4 +1,9 @@
 //! The row-wise operations of a forward pass, with the advice values that their constraints need.
+//!
+//! A circuit cannot divide or take roots, so the prover commits to each result and to *advice* that
+//! pins it down, such as a remainder. A *slack* is the remainder of a division or square root, and
+//! its *room* is the distance to its bound; both must be non-negative. Every recorded name must
+//! match a wire that `constraints/operations.rs` or `constraints.rs` declares.
 
 use std::ops::Range;
 
