@@ -248,7 +248,6 @@ class Builder:
         return self.flow.add(Step(DensePart(rows), node.label, (ref.tensor,), shape, weights, bias))
 
     def conv(self, node: Node, ref: TensorRef, weights: Weights, bias: Weights | None) -> TensorRef:
-        """Adds a convolution."""
         if weights.values.ndim != 4:
             raise node_error(
                 node.label,

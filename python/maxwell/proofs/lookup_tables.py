@@ -1,4 +1,8 @@
-"""Builds a proof model's lookup tables from chains of elementwise functions."""
+"""Builds a proof model's lookup tables from chains of elementwise functions.
+
+Table `i` covers the inputs `q[i]` and has outputs in the range `spans[i]`. For a shared clamp,
+`values[i]` is None until `build`, because its inputs can still grow; `clamps` finds it by span.
+"""
 
 from __future__ import annotations
 

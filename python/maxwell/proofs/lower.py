@@ -191,6 +191,7 @@ def _lower_step(
         # The calibrated range is zero. Its placeholder scale of 1 would inflate later bounds.
         step = replace(step, fns=[Clamp(0.0, 0.0), step.fns[-1]])
     grid = flow.grid_of(step.reads[0])
+    # An exact operation leaves all rounding to its table: multiplier 256 and shift 8 give q = sum.
     exact: tuple[Op, float] | None
     if isinstance(step.part, IdentityPart):
         exact = Lookup(step.reads[0], Requant((256,), 8, 0)), grid.scale
@@ -391,6 +392,7 @@ def _weights(
         )
     scales = np.maximum(peaks / top, GRID_MIN).astype(np.float32).astype(np.float64)
     if options.hiding:
+        # Round up to three bits, because the public multipliers reveal the scales.
         mantissas, exponents = np.frexp(scales)
         scales = np.ldexp(np.ceil(8 * mantissas) / 8, exponents)
     shape = [1] * real.ndim

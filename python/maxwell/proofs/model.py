@@ -250,7 +250,6 @@ class ProofModel:
 
 
 def input_tensors(op: Op) -> tuple[int, ...]:
-    """Returns the tensors that an operation reads."""
     return (op.input, op.other) if isinstance(op, Add) else (op.input,)
 
 

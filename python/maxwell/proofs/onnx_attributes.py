@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 
 
 def int_attribute(node: Node, key: str, default: int) -> int:
-    """Returns an integer attribute, or its default."""
     value = node.attributes.get(key, default)
     if not isinstance(value, int):
         raise node_error(node.label, f"the attribute {key!r} must be an integer", code="MX1703")
@@ -36,7 +35,6 @@ def float_attribute(node: Node, key: str, default: float) -> float:
 
 
 def string_attribute(node: Node, key: str, default: str) -> str:
-    """Returns a string attribute, or its default."""
     value = node.attributes.get(key, default)
     if not isinstance(value, str):
         raise node_error(node.label, f"the attribute {key!r} must be a string", code="MX1703")

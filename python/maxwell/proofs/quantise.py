@@ -182,7 +182,6 @@ def apply(fn: ElementwiseFn, real: Floats) -> Floats:
 
 
 def apply_all(fns: Sequence[ElementwiseFn], real: Floats) -> Floats:
-    """Applies elementwise functions in order."""
     for fn in fns:
         real = apply(fn, real)
     return real

@@ -62,7 +62,6 @@ class Bound:
 
 
 def next_power_of_two(count: int) -> int:
-    """Rounds `count` up to a power of two."""
     return 1 << max(0, (count - 1).bit_length())
 
 

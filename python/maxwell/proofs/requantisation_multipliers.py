@@ -81,6 +81,8 @@ def _intervals(
     target = (2 * k - 1) << (shift - 1)
     lower = np.ones_like(k)
     upper = np.full_like(k, MULTIPLIER_MAX)
+    # Solve the module's two inequalities for m where a reachable accumulator tests them. For k ≤ 0
+    # the accumulators are negative, so the inequalities swap their roles.
     above = (k > 0) & (at > 0) & (at <= bound)
     lower[above] = -(-target[above] // at[above])
     before = np.minimum(at - 1, bound)

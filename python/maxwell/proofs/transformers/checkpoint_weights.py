@@ -87,6 +87,7 @@ class _TensorIndex:
         self._placeholder = stored[0]
 
     def take(self, name: str, *shape: int) -> StoredTensor:
+        """Removes and returns a tensor. A missing one is recorded, and a placeholder returned."""
         tensor = self.unused.pop(name, None)
         if tensor is None:
             self._missing.append(name)

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 HUB_PREFIX: Final = "hf:"
 _NAME: Final = r"\w(?:[\w.-]{0,94}\w)?"
 _COMMIT_DIGITS_MIN: Final = 7
+# Captures the repository and revision of `hf:gpt2` or `hf:openai-community/gpt2@refs/pr/1`.
 _SOURCE: Final = re.compile(
     rf"hf:((?:{_NAME}/)?{_NAME})(?:@((?:{_NAME}/){{0,4}}{_NAME}))?", re.ASCII
 )

@@ -16,6 +16,7 @@ _NAMES_MAX: Final = 32
 
 
 def _any_of(*patterns: str) -> re.Pattern[str]:
+    """Compiles space-separated regular expressions, such as `top_[kph] min_p`, as alternatives."""
     return re.compile("|".join(" ".join(patterns).split()))
 
 

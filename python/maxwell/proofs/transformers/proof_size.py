@@ -99,6 +99,7 @@ def _lookups(
     tables, widths = Counter[_Table](), Counter[int]()
 
     def add(count: int, *value_bits: int) -> None:
+        """Counts the range checks of `count` values for each width in `value_bits`."""
         for bits in value_bits:
             widths[bits] += count
 

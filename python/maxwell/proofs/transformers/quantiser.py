@@ -274,6 +274,7 @@ class Quantiser:
         return _Norm(gain.astype(np.float64) * self._norm_step, bias)
 
     def _fold(self, dense: Affine, norm: _Norm) -> _Projection:
+        """Folds a norm's gain and bias into a dense layer, and bounds each of its outputs."""
         weight, bias = dense.read()
         lengths, largest = np.empty(len(weight)), np.empty(len(weight))
         has_bias = bool(norm.bias.any())
@@ -342,7 +343,13 @@ class Quantiser:
     def _write_residual(
         self, dense: Affine, source: _Signal, stream: _Signal, norm: _Norm, shift_max: int
     ) -> tuple[int, _Signal]:
-        """Writes a dense layer that adds to the residual stream, and returns the new stream."""
+        """Writes a dense layer that adds to the residual stream, and returns the new stream.
+
+        A first pass bounds the real output (`reach`), which gives the stream's new step. The shift
+        is then the largest, up to `shift_max`, at which the weights, bias and skip multiplier fit
+        their types (`room`). A second pass writes them and bounds the integer result. Under
+        `post_norm`, the skip connection carries the norm's output instead of the stream.
+        """
         weight, bias = dense.read()
         skip, skip_max = stream, float(1 << 35)
         post_norm = self._config.family == "bert"

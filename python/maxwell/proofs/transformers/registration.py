@@ -263,6 +263,7 @@ def _record_source(
         if rank is None:
             rank = 1 + max((name_rank(other, name) for other in models.values()), default=0)
             for other_digest, other in models.items():
+                # Swap ranks with an earlier model of the same settings, which could not be reused.
                 if _settings(other) == _settings(about) and other.name_ranks.get(name, rank) < rank:
                     ranks, rank = other.name_ranks | {name: rank}, other.name_ranks[name]
                     _save(store, other_digest, msgspec.structs.replace(other, name_ranks=ranks))

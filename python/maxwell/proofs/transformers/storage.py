@@ -79,7 +79,6 @@ class StoredTransformer:
             raise self._damaged("its header does not match its digest")
 
     def load_codec(self) -> TextCodec:
-        """Loads the tokenizer and the chat template."""
         manifest = self.header.manifest
         try:
             template = None
@@ -139,7 +138,6 @@ class StoredTransformer:
             raise write_error(self.directory, error) from error
 
     def disk_bytes(self) -> int:
-        """Returns the total size of the model's files."""
         return self.store.disk_bytes(self.digest)
 
     def _damaged(self, reason: object) -> ProofError:

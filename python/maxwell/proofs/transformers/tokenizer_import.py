@@ -1,4 +1,10 @@
-"""Converts a checkpoint's tokenizer files into one canonical tokenizer.json."""
+"""Converts a checkpoint's tokenizer files into one canonical tokenizer.json.
+
+The aim is to tokenize as Transformers would, and to note where the result differs. `spec` is the
+content of tokenizer.json, `kind` the tokenizer's class in Transformers, and `settings` the merged
+tokenizer_config.json and special_tokens_map.json. `import_tokenizer` applies the settings to
+`spec`, adds the tokens that they declare, and then checks the chat template.
+"""
 
 from __future__ import annotations
 
