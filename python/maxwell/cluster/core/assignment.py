@@ -6,6 +6,9 @@ messages, so while a local core is free, a job moves only for notably cheaper en
 
 A job's `home` is the node of its paying account. To run anywhere else, it needs credits that were
 reserved there: a claim moves one of `row.grants` to `row.lives`, the attempts that are yet unpaid.
+
+Three tests of a node build on each other: `_is_capable` has the hard requirements, `is_eligible`
+also asks that no capable node has fewer drawbacks, and `can_claim` adds that this node has room.
 """
 
 from __future__ import annotations
@@ -92,7 +95,7 @@ class JobAssignment:
         if before is not None and not yields_to(before, row):
             return None
         row = replace(row, schema=required_schema(row))
-        if before is not None and before.lives:
+        if before is not None and before.lives:  # The new job inherits the unpaid attempts.
             row = replace(row, lives=before.lives, fence=before.fence)
         if target == self._name and self._leases.epoch:
             return self.claim(row)
@@ -129,6 +132,7 @@ class JobAssignment:
         """Returns whether a running job should move, as when this node has given up its account."""
         if self._leases.is_shutting_down:  # The engine stops the job, which may yet succeed.
             return False
+        # The job's account is one of this node's, and a peer holds those now.
         is_unpaid = row.home == self._name != self._members.ring.holder_of(self._name)
         is_evicting = self._leases.is_draining and not self._leases.metrics.drain_deadline
         return is_evicting or (is_unpaid and bool(self._leases.metrics.problem))

@@ -1,4 +1,8 @@
-"""Limits this node's claims on batches to the room that its engine reports; see `start_room`."""
+"""Limits this node's claims on batches to the room that its engine reports; see `start_room`.
+
+`EngineMonitor` keeps sending the engine a `question`, whose answer says how many more jobs of each
+batch may start. A *paced* batch calls models, and starts jobs only as its provider has room.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +51,10 @@ class BatchPacing:
         return 0 if room is None else max(0, room.starts - self._claims[batch])
 
     def hold(self, batch: str, row: JobRow) -> Hold | None:
-        """Returns what the next job like `row` lacks. Only a paced one waits for an answer."""
+        """Returns what the next job like `row` lacks, or None if it may start.
+
+        While the answer does not cover its batch, only a paced job has to wait.
+        """
         if self.starts(batch, row):
             return None
         if batch in self._answer.refused:

@@ -72,7 +72,8 @@ class GpuQueue:
                 continue
             name, lapsed_ms = row.name, self._waiting[row.name]
             eligible = [n for n in free if assignment.is_eligible(row, nodes[n])]
-            # The fullest node that fits leaves the most room for larger jobs.
+            # A node that has let an offer lapse comes last. Of the others, the fullest one that
+            # fits leaves the most room for larger jobs.
             fits = [(lapsed_ms.get(n, 0), free[n], n) for n in eligible if free[n] >= row.gpus]
             target = row.node or (
                 min(fits)[-1] if fits else max(eligible, key=free.__getitem__, default="")

@@ -155,7 +155,7 @@ class JobCache:
         self.uncounted.add(name)
 
     def attempt_to_change(self, name: str, fence: int) -> LocalAttempt | None:
-        """Returns an attempt whose state or process is about to change, unless it is gone."""
+        """Marks a job for reconciliation, and returns its attempt with that fence, if any."""
         self.dirty.add(name)
         self.uncounted.add(name)
         attempt = self._attempts.get(name)
@@ -222,7 +222,7 @@ class JobCache:
             del self.withdrawn[next(iter(self.withdrawn))]
 
     def is_withdrawn(self, row: JobRow) -> bool:
-        """Returns whether a row belongs to a submission that has failed."""
+        """Returns whether a row belongs to a submission that has failed; see `withdraw`."""
         made_at = self.withdrawn.get(row.id)
         return made_at is not None and (not made_at or row.made_at in made_at)
 

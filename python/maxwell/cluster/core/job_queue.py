@@ -2,6 +2,11 @@
 
 A queue message only names a waiting row. The compare-and-set on that row decides which node runs
 the job, so a repeated message is harmless, and the job's coordinator replaces a lost one.
+
+A node that pulls a message claims the job if it can (`take`), and otherwise returns the message.
+After `DELIVERIES_MAX`, the job is offered to one node, which *holds* it: it takes no other job
+until that one fits. A job that lacks more than cores is *skipped* instead: the node consumes its
+message, goes on with other jobs, and claims it later (`place`).
 """
 
 from __future__ import annotations
@@ -91,7 +96,7 @@ class JobQueue:
         if self.pull_mode(now_ms) is None:
             return None
         may_pass, row = deliveries < DELIVERIES_MAX, self._cache.rows.get(name)
-        if self._cache.revision_of(name) < message.revision:
+        if self._cache.revision_of(name) < message.revision:  # The cached row is outdated.
             return None if may_pass else []
         if row is None or row.state != "waiting" or row.node or name in self._cache.writing:
             return []  # If the job still waits after that write, it gets a new message.
@@ -102,7 +107,8 @@ class JobQueue:
             self._skip(name)
             # Peers get one chance, so that the jobs behind it do not wait long.
             has_peers = len(self._members.ring.up) > 1
-            # Yielding idles this node, whose cores a batch that is behind must leave to its rivals.
+            # Yielding pauses this node's pulls. If only the batch's weight holds it back, the node
+            # must go on pulling, because the cores are meant for other batches.
             is_behind = self._capacity.pacing.hold(row.batch, row) == "weight"
             self.is_yielding = deliveries == 1 and has_peers and not is_behind
             return None if self.is_yielding else []
@@ -126,7 +132,7 @@ class JobQueue:
         return self._capacity.fits(0, row.memory_bytes, self._capacity.free())
 
     def track(self, name: str, row: JobRow | None, now_ms: int) -> bool:
-        """Returns whether a job is queued, and forgets it otherwise."""
+        """Ends any hold on a job, forgets it unless it is queued, and returns whether it is."""
         self.held.discard(name)
         is_queued = row is not None and row.state == "waiting" and self._assignment.is_queued(row)
         if not is_queued:

@@ -291,12 +291,13 @@ def has_kept_result(row: JobRow) -> bool:
 
 
 def yields_to(row: JobRow, new: JobRow) -> bool:
-    """Returns whether a job may take a row.
+    """Returns whether the job `new` may replace `row`, which has the same name.
 
-    A task's next job inherits its open bills, and leaves a failure's kept files to a download.
+    Normally `row` must be paid for and delivered. A task's next job need not wait for that: it
+    inherits the open bills, and the kept files of a failure can be downloaded instead.
     """
     if new.batch and (row.batch, row.home, row.account) == (new.batch, new.home, new.account):
-        # A bill is split between its share and its top-ups at the row's funds.
+        # `bills_of` splits a bill with top-ups at `row.funds`, so an heir needs the same funds.
         bound = tuple(one for one in row.lives if one.gifts and row.funds != new.funds)
         ended = exit_record_of(row.ending)
         is_kept = ended and ended.result_id and ended.exit_code != 0
@@ -313,7 +314,7 @@ def download_advice(name: str) -> str:
 
 
 def is_delivering(row: JobRow, is_up: Callable[[str], bool]) -> bool:
-    """Returns whether a finished job's results are on their way, so that a waiter must wait."""
+    """Returns whether a finished job's results are on their way, so that `wait` cannot return."""
     return bool(row.folder_at) and not _blocking_node(row, is_up)
 
 

@@ -5,7 +5,8 @@ node also rereads its unsettled rows, less often the longer they stay unchanged.
 neither: a node that acts on an outdated row fails its compare-and-set.
 
 A row is settled once its job has ended, is paid for and has delivered its results. It then stays
-only with its `home`, which is the paying node, or with the node that stands in for that one.
+only with its `home`, which is the paying node, or with the node that stands in for that one. If a
+pinned process has reused the job's name, its node (`row.superseded_on`) keeps the row instead.
 """
 
 from __future__ import annotations
@@ -116,7 +117,7 @@ class JobWatch:
             self._cache.forget(name, revision)
         elif name not in self._cache.writing:
             self._cache.seen[name] = seen._replace(at_ms=now_ms)
-            self._outbox.append(self._cache.write(row))  # Its failure tells the cases apart.
+            self._outbox.append(self._cache.write(row))  # A conflict shows the stored revision.
 
     def on_scanned(self) -> None:
         """Completes `ScanJobs`."""

@@ -1,4 +1,10 @@
-"""This node's identity, lease and heartbeats, and the detection of failed peers."""
+"""This node's identity, lease and heartbeats, and the detection of failed peers.
+
+A heartbeat is a write of the node's row with a random `beat`. Once that row comes back from the
+store, the lease lasts `LEASE_MS` from the time of sending. Peers mark a node that stays silent for
+longer as `fenced`, and it then rejoins with a new epoch. A row under this name from another boot or
+state directory is a `rival`, which must be down or silent for a whole lease before this node joins.
+"""
 
 from __future__ import annotations
 
@@ -205,7 +211,7 @@ class LeaseManager:
         return self._write(replace(row, state="left", jobs=0))
 
     def remove_node(self, name: str) -> WriteNode:
-        """Returns the store write that marks a node that is down as removed."""
+        """Returns the write that marks a node that is down as removed."""
         row = self._members.nodes[name]
         assert not row.is_up, f"BUG: removing node {name}, which is up"
         return self._write(replace(row, state="left", is_removed=True, jobs=0, heat_at=""))

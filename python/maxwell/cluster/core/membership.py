@@ -36,7 +36,7 @@ class Ring:
         outdated: the peers that are up, but older than the previous release. They are watched,
             but have no role; see `outdated_peers`.
         schema: the newest schema version that every node in `up` supports.
-        up: the other nodes that are up, in name order.
+        up: the nodes that are up and not outdated, including this one, in name order.
         group: the next `GROUP_SIZE` of them after this node.
         watched: the peers whose heartbeats this node receives.
         homes: the home nodes whose jobs this node coordinates.

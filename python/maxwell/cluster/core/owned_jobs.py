@@ -19,6 +19,10 @@ with the job's row, and takes the first step that applies:
 | `ended` | Restart the job, hand its VM over, or end it. | waiting, `reserved` or `ended` |
 
 Once the row no longer names the attempt, `OwnedJobs.stop_unowned` stops and forgets it.
+
+A kill sets `attempt.is_final`, which rules out a restart. A move is a restart elsewhere: it sets
+`attempt.target`, stops the process (`is_stopping`), and offers the job to that node after the exit.
+A VM moves as a checkpoint instead, for which it has `attempt.move`; see `vm_moves`.
 """
 
 from __future__ import annotations
@@ -234,7 +238,8 @@ class OwnedJobs:
         """
         predecessor = self._leases.rival  # Its last heartbeat.
         if predecessor is None or row.epoch > predecessor.epoch:
-            return False
+            return False  # This node made the claim itself.
+        # With the same state directory, the engine has a record of any start that was published.
         has_other_state_directory = predecessor.id != self._leases.metrics.id
         has_crashed = predecessor.state != "left"
         return has_other_state_directory or (row.state == "reserved" and has_crashed)
@@ -242,7 +247,7 @@ class OwnedJobs:
     def _give_up_inherited(self, row: JobRow, actions: list[Action]) -> None:
         """Treats the attempt as lost, so that the job's restart policy applies."""
         self.adopt(row.name, row.id, row.fence)
-        if row.folder:  # It may have left a working directory, which must be set aside first.
+        if row.folder:  # With `--carry`, it may have left files, which must be set aside first.
             actions.append(Abandon(row))
         else:
             self.on_exited(row.name, row.fence, "", NODE_LOST)
@@ -251,7 +256,7 @@ class OwnedJobs:
         self, row: JobRow, attempt: LocalAttempt, now_ms: int, actions: list[Action]
     ) -> None:
         """Publishes that a job is running, and stops it if it is killed or must leave this node."""
-        if attempt.epoch != self._leases.epoch:
+        if attempt.epoch != self._leases.epoch:  # It is paused until it has the new lease.
             attempt.epoch = self._leases.epoch
             actions.append(Renew(row.name, self._leases.epoch))
         if row.kill_reason is not None and not attempt.is_final:
@@ -278,6 +283,7 @@ class OwnedJobs:
             if self._assignment.must_leave(row) and not attempt.target and row.is_movable:
                 attempt.target = self._assignment.choose_node(row, exclude=self._members.name)
         else:
+            # A VM that has moved here keeps its checkpoint in the row until it has been restored.
             has_resumed = row.state == "running" and row.vm.checkpoint is None
             if has_resumed and not self._leases.is_shutting_down:
                 self._vms.move(row, attempt, now_ms, actions)
@@ -295,7 +301,8 @@ class OwnedJobs:
     def _reconcile_ended(self, row: JobRow, attempt: LocalAttempt, actions: list[Action]) -> None:
         """Hands a suspended VM over, and applies the restart policy to any other exit.
 
-        A task that left no result ends with any work that was saved while its judge ran.
+        If a task left no result, but `early_saves` kept its command's work while its judge ran,
+        it ends with that work. Its batch then repeats only the judge.
         """
         row = _with_pid(row if attempt.results is None else attempt.results(row), attempt)
         attempt.is_final |= row.kill_reason is not None
@@ -349,7 +356,10 @@ def _has_result(attempt: LocalAttempt) -> bool:
 
 
 def _losses(row: JobRow, attempt: LocalAttempt) -> int:
-    """Returns `JobRow.losses` after an attempt. A move or an orderly shutdown is not a loss."""
+    """Returns how many attempts in a row were soon lost, which sets the delay of the next one.
+
+    A move, an orderly shutdown or a long run resets the count.
+    """
     ended = exit_record_of(attempt.exit_record)
     if attempt.is_stopping or (ended and ended.cause == "node_shutdown"):
         return 0
@@ -370,10 +380,7 @@ def _restart_cause(row: JobRow, attempt: LocalAttempt) -> str:
 
 
 def _with_grant_released(row: JobRow) -> JobRow:
-    """Removes a remote attempt that failed to start from a job's row, and returns the row.
-
-    The next attempt reuses the credits that were reserved for the removed attempt.
-    """
+    """Returns the reserved credits of an attempt that never started to `grants`, for the next."""
     if not row.lives or row.lives[-1].fence != row.fence:
         return row
     return replace(row, lives=row.lives[:-1], grants=(row.lives[-1].grant, *row.grants))

@@ -281,7 +281,7 @@ class Reconciler:
         self.capacity.claimed.pop(name, None)
         is_queued = self.queue.track(name, row, now_ms)
         self._gpu_queue.track(name, row)
-        if name in cache.to_restore:
+        if name in cache.to_restore:  # A rollback of the store has lost a newer row.
             if now_ms > self._recovery_until_ms - LEASE_MS:  # The store has been reloaded by now.
                 actions.append(cache.write(cache.to_restore[name]))
             return

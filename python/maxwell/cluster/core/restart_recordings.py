@@ -1,5 +1,6 @@
 """Decides which replies the next attempt of a job's row reuses. `JobRecordings` has a node's rules.
 
+A *recording* is the transcript of an earlier process, whose model replies need no second payment.
 An attempt that is reassigned may go on beside its successor for a while, with the same replies.
 Only one of them is ever scored, because the cluster accepts the exit of no earlier fence.
 """

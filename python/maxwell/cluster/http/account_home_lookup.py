@@ -1,4 +1,8 @@
-"""Finds the node that holds an account or a grant: its home node, or the node that took over."""
+"""Finds the node that holds an account or a grant: its home node, or the node that took over.
+
+No index exists, so a lookup asks the peers. An *issuer* is a public key that signs grants' tokens,
+and narrows down whom to ask. An answer is cached for as long as that peer's `_Tenure` is the same.
+"""
 
 from __future__ import annotations
 

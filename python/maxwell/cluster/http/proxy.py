@@ -44,6 +44,7 @@ IDLE_TIMEOUT_S: Final = 20.0
 _PART_BYTES: Final = 256 << 10
 """A body is encrypted in parts, because a task list can make it large."""
 _PATHS_WITH_ENV: Final = re.compile(rf"{API}/processes(/[^/]+/exec)?")
+"""The POST requests whose bodies have environment variables, and are therefore encrypted."""
 _LISTINGS_WITH_ENV: Final = re.compile(rf"{API}/processes/[^/]+/exec")
 _FRAME_HEADER: Final = struct.Struct(">BI")
 

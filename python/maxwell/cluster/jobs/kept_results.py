@@ -98,9 +98,10 @@ class KeptResults:
     async def keep(self, row: JobRow, process: Process, archive: str) -> tuple[str, list[str]]:
         """Stores an attempt's logs and archive, and returns its `result_id` and their nodes.
 
-        A successful attempt waits for both copies, unless its job is killed. Only a task also
-        waits for a peer that is down, so that other jobs can fail over to a cluster's last node.
-        One without files does not wait for space, because logs never hold up a job on a full disk.
+        After a failure to store them, a successful attempt retries until its job is killed or
+        reassigned. If it has only logs, it retries only while a node is unreachable, so that logs
+        never hold up a job on a full disk. If all peers are down, only a task with new files waits
+        for one, so that other jobs can fail over to a cluster's last node.
         """
         member, result, nodes = self._member, None, list[str]()
         kinds = ("", CALLS_STREAM, TRANSCRIPTS_STREAM)

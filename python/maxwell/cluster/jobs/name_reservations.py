@@ -1,7 +1,8 @@
 """Reserves cluster-wide names for pinned processes, which run only on this node.
 
 A pinned process takes its name by compare-and-set on the job row of that name, as a cluster job
-does. Heartbeats list the names too, for processes that started without NATS.
+does: it sets `superseded_on` to this node, in the row of a finished job or else in a placeholder.
+Heartbeats list the names too, for processes that started without NATS.
 """
 
 from __future__ import annotations

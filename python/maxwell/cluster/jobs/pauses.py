@@ -20,7 +20,8 @@ def store_pause(member: MemberContext, process: Process) -> None:
     node, fence, is_paused = row.node, row.fence, process.paused_by_user
 
     def change(now: JobRow) -> JobRow:
-        # A peer that has taken the job over knows better, and a waiting job may be paused anew.
+        # A pause carries over to the job's wait and to later attempts here. A resume applies only
+        # to its own attempt, because a waiting job may have been paused anew.
         is_current = now.fence == fence and now.state != "waiting"
         follows = is_paused and (now.state == "waiting" or now.node == node)
         return replace(now, is_paused=is_paused) if is_current or follows else now

@@ -35,6 +35,7 @@ def relocated(work: Submission, original: str, copy: Path) -> Submission:
     rules = IgnoreRules(patterns := requested_patterns(process))
     roots = "|".join(map(re.escape, sorted({paths.root, original} - {""}, reverse=True)))
     ends = r"""\s'"`:;,|&<>()"""
+    # Matches the root `/a` in `x=/a/b` and `cd /a;`, but not in `/ab`, `/x/a` or `${X}/a`.
     mention = re.compile(rf"(?<![\w./~}}-])(?:{roots})(?=/([^{ends}]*)|[{ends}]|$)")
 
     def move(text: str, *, is_script: bool = False) -> str:
@@ -78,6 +79,8 @@ def portable_environment(root: Path, alias: str, venv: str) -> dict[str, bytes]:
     python = rb"%b/%b/bin/(python[\d.]*)" % (roots, re.escape(os.fsencode(venv)))
     up = os.fsencode(os.path.relpath(root, root / venv))
     in_code = rb"""(['"])%b(?=[/'"])""" % roots, rb"__import__('sys').prefix + \1/" + up
+    # Shebangs such as `#!ROOT/.venv/bin/python3` look for `python3` on `PATH` instead, and editable
+    # installs name the root relative to the environment.
     edits = {
         "bin/*": [
             (rb"\A#!%b$" % python, rb"#!/usr/bin/env \1"),

@@ -8,6 +8,9 @@ energy, so the account pays for each of them directly; see `call_reports`.
 The credits that are set aside for one attempt are a share; see `node.services.reservations`. Rows
 and messages have the IDs of shares in fields that are named `grant` or `grants`. `row.lives` lists
 the unpaid attempts, each numbered by its `fence`. One that has `used` holds an undelivered bill.
+
+For each job of its accounts, a node keeps one share ready while the job may need one, refunds that
+when the job ends, and pays undelivered bills. `_is_due` finds that work, and `_maintain` does it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Obtains shares of reservations from the engine, and refunds those that nothing refers to."""
+"""Obtains shares of reservations from the engine, and refunds those that nothing refers to.
+
+A *share*, named `RESERVATION.k`, is the credits that are set aside for one attempt on a peer. A
+batch reserves a *range* of shares ahead, which it gives back when its account runs short.
+"""
 
 from __future__ import annotations
 

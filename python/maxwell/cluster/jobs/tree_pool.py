@@ -1,4 +1,8 @@
-"""Gives a batch's jobs overlays of one tree, or else the directories of its finished jobs."""
+"""Saves unpacking a batch's large directory for each of its jobs.
+
+Where it may mount, a node unpacks one `shared` tree and gives each job an overlay of it. Otherwise,
+a finished job's directory becomes one of the `spares`, which is reset for a later job.
+"""
 
 from __future__ import annotations
 

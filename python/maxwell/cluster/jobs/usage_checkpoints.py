@@ -1,4 +1,8 @@
-"""Replicates the usage of running jobs to their rows, and corrects it after a loss."""
+"""Replicates the usage of running jobs to their rows, and corrects it after a loss.
+
+A *checkpoint* here is the usage to assume if this node fails now, so that a restart elsewhere stays
+within the job's limits. The engine sends each one, and gets `Replicated` once the row has it.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,9 @@
 Each node is the *home* of one ledger, which it calls `OWN`. While it is away, a peer adopts that.
 A replica's `Head` in NATS names the holder. Copies are compared by `lineage` (a random ID), then by
 `term` (which counts claims), then by `sequence` (which counts exports from the engine).
+
+A home that is cut off goes on changing its copy, while an adopter changes the replica. The head
+therefore keeps the version at which they parted (`bases`), from which the home later merges both.
 """
 
 from __future__ import annotations
@@ -110,6 +113,7 @@ class Holdings:
                 base = {}
             elif ours.term in bases and bases[ours.term].sequence <= ours.sequence:
                 base = await self.store.read(key, bases[ours.term])
+        # An earlier try in this epoch may have claimed the head already, without the import.
         if (head.holder, head.epoch) != (self._name, self.epoch) or head.term == ours.term:
             claimed = replace(self._signed(home, head), term=head.term + 1, bases=bases)
             head = await self.store.commit(key, head, claimed)
@@ -118,7 +122,7 @@ class Holdings:
         )
         self.losses += home == OWN
         await self._move(rpc.ImportLedger(home, holding, rows, base, head.version.writer))
-        if self.held.get(home) == holding:
+        if self.held.get(home) == holding:  # Otherwise, some jobs have to exit first.
             log(f"took over the accounts of node {home}" if home else "took back its accounts")
             await self.resume(home, head)
 

@@ -47,11 +47,13 @@ class Takeover:
     async def verify(self) -> None:
         """Compares each ledger in the engine with its head, unless that was done in this epoch.
 
-        An older replica gets a new snapshot, and a newer one is imported into the database.
+        An older replica gets a new snapshot. If the replica is newer, an adopted ledger is dropped,
+        and this node's own is imported once no peer holds it.
         """
         holdings, name = self._holdings, self._reconciler.name
         await holdings.confirm_move()
         self.has_yielded &= self._can_yield
+        # `OWN` is the empty name, and so comes last.
         for home in sorted(holdings.held.keys() - holdings.heads.keys(), reverse=True):
             if home == OWN and self.has_yielded:
                 continue

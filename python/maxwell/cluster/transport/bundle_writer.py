@@ -28,6 +28,7 @@ _HOST: Final = re.compile(
     r"(?::([1-9]\d{0,4}))?",
     re.ASCII | re.IGNORECASE,
 )
+"""Matches `[NAME=]HOST[:PORT]`, such as `a=db.example:4222` or `[::1]`."""
 _SETTINGS: Final = """\
 # `maxwell up` adds the server's name, addresses, routes and store directory.
 # The default `max_file_store` would depend on how full the disk is when the server starts.

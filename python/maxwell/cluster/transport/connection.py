@@ -38,30 +38,23 @@ class Message(Protocol):
     data: bytes
     headers: dict[str, str] | None
 
-    async def respond(self, data: bytes) -> None:
-        """Replies to the sender."""
-        ...
+    async def respond(self, data: bytes) -> None: ...
 
 
 class Subscription(Protocol):
     """A subscription to a NATS subject."""
 
     async def next_msg(self, timeout: float | None) -> Message:  # noqa: ASYNC109 - NATS API
-        """Waits for the next message."""
         ...
 
-    async def unsubscribe(self) -> None:
-        """Cancels the subscription."""
-        ...
+    async def unsubscribe(self) -> None: ...
 
 
 class Client(Protocol):
     """The NATS client methods that Maxwell uses. The type hints of nats-py are incomplete."""
 
     @property
-    def is_connected(self) -> bool:
-        """Whether the client is connected to a server."""
-        ...
+    def is_connected(self) -> bool: ...
 
     @property
     def max_payload(self) -> int:
@@ -74,7 +67,6 @@ class Client(Protocol):
         ...
 
     def jetstream(self, *, timeout: float) -> Any:  # noqa: ANN401
-        """Returns a JetStream context."""
         ...
 
     def new_inbox(self) -> str:
@@ -98,13 +90,9 @@ class Client(Protocol):
 
     async def subscribe(
         self, subject: str, *, cb: Callable[[Any], Awaitable[None]] | None = None
-    ) -> Subscription:
-        """Subscribes to a subject."""
-        ...
+    ) -> Subscription: ...
 
-    async def close(self) -> None:
-        """Closes the connection."""
-        ...
+    async def close(self) -> None: ...
 
 
 async def connect(

@@ -1,4 +1,9 @@
-"""Stores cluster state in NATS JetStream, with compare-and-set writes and a watch."""
+"""Stores cluster state in NATS JetStream, with compare-and-set writes and a watch.
+
+JetStream can lose acknowledged writes, as when it is restored from a backup. Such a *rollback*
+shows as a lower revision of the stream (`_check_revision`) or of a key (`_is_lost`). `listen` then
+reports it, so that the node writes its newer rows back, and loads all rows again.
+"""
 
 from __future__ import annotations
 
@@ -244,9 +249,10 @@ class ClusterStore:
 
     def _is_lost(self, kind: str, stored: int, expected: int) -> bool:
         """Returns whether a key's revision shows that the store has lost a write to it."""
-        if stored or kind == "node":
+        if stored or kind == "node":  # A revision of 0 means that the key does not exist.
             return stored < expected
-        # A job's key also disappears when its delete marker expires, but not this soon.
+        # A job's key also disappears when its delete marker expires, but not this soon: a recent
+        # heartbeat with a lower revision shows that the write was recent too.
         since_s = self._clock.boot_ns() / NS_PER_S - DELETE_MARKER_TTL_S
         return any(at_s > since_s and revision < expected for at_s, revision in self._heartbeats)
 

@@ -4,6 +4,10 @@ The engine stores each batch as a template and a cursor. An index gets a row onl
 batch's rows are waiting, so a queued job costs nothing. The index is committed before its row is
 created, and the row is kept until its exit is committed. After a restart or takeover, the submitter
 therefore finds the existing row, and neither runs nor counts the job twice.
+
+Each `_step` is one exchange with the engine: it reports `_exits`, and asks for as many new indexes
+as `BatchWindow` allows. `_check` then follows each job, from creating its row to its entry in
+`_exits`. A batch's `state.template` is set only in a response that lists all of its active jobs.
 """
 
 from __future__ import annotations
@@ -481,6 +485,7 @@ class BatchSubmitter:
             except ConfigError as error:  # The other tasks can still run.
                 self._exit(job, problem=error.message)
                 return
+            # Its row has come and gone, or its batch was killed or paused before it had funds.
             if job.is_stored or not (share := await self._fund(job)):
                 if job.may_exist:  # A write that timed out could still create its row.
                     member.reconciler.withdraw(job.id)

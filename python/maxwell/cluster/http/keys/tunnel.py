@@ -1,7 +1,8 @@
 """Carries a `GatewayLink` over the relay, to the gateway of another node.
 
 Unlike `maxwell.cluster.http.proxy`, a tunnel passes bytes, so headers and interim responses arrive
-unchanged. Its parts are numbered and can be repeated, so a lost message loses no paid reply.
+unchanged. Its parts are numbered and can be repeated, so a lost message loses no paid reply. The
+`_Entrance` sends each part by PUT and fetches each by POST, for which 204 means "ask again".
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Adds moves and checkpoints to the lifecycle of the VM jobs on this node."""
+"""Adds moves and checkpoints to the lifecycle of the VM jobs on this node.
+
+In a move, `VmSender` has the engine suspend the VM, whose state is then `held`, and adds the
+checkpoint to `store` only once the target has it. `_check` ends a held VM whose checkpoint is in
+`store`, and resumes any other. `on_exit` then returns that checkpoint for the job's row.
+"""
 
 from __future__ import annotations
 
