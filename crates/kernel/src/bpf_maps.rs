@@ -210,6 +210,7 @@ impl SchedulerMaps {
     fn notify(&self, slot: usize) {
         for cpu in 0..self.config.cpu_count {
             if self.core(cpu, core::WAITING + slot).load(SeqCst) != 0 {
+                // A two-level bitmap: one bit per slot, then one per word of those bits.
                 self.core(cpu, core::CHANGED + 1 + slot / 64).fetch_or(1 << (slot % 64), SeqCst);
                 self.core(cpu, core::CHANGED).fetch_or(1 << (slot / 64), SeqCst);
             }
@@ -220,6 +221,8 @@ impl SchedulerMaps {
     #[must_use]
     pub fn usage(&self, slot: usize) -> Option<JobUsage> {
         let read = |field| self.job(slot, field).load(SeqCst);
+        // A charge adds to `PENDING_NS`, `COST` and `USED_NS` in turn, so it is complete if the
+        // first and the last are equal.
         (0..READ_ATTEMPTS).find_map(|_| {
             let (used_ns, cost, wins) = (read(job::USED_NS), read(job::COST), read(job::WINS));
             (read(job::PENDING_NS) == used_ns).then_some(JobUsage { used_ns, cost, wins })

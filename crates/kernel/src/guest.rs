@@ -38,7 +38,7 @@ use crate::shared_state::{CellShared, GuestShared};
 use crate::wasi::{Exit, WasiConfig, WasiContext, WasiView};
 use crate::wasmtime_config::TABLE_ELEMENTS_MAX;
 
-/// Fuel a store starts with; at 100 units a nanosecond it lasts 1,400 years.
+/// Fuel a store starts with; at 100 units a nanosecond it lasts for about 1.5 years of CPU time.
 pub const STORE_FUEL: u64 = 1 << 62;
 /// Bytes of a table element on the host.
 const TABLE_ELEMENT_BYTES: u64 = 8;
@@ -372,6 +372,7 @@ fn hook(mut context: StoreContextMut<'_, GuestState>, call: CallHook) -> wasmtim
     }
     let generation = state.shared.generation.load(Relaxed);
     let host_fuel = std::mem::take(&mut state.host_fuel);
+    // The scheduler increments `generation` before each poll, so a change marks a new quantum.
     let new_quantum = generation != state.generation_seen;
     if !new_quantum && host_fuel == 0 {
         return Ok(());

@@ -101,7 +101,7 @@ impl RentMeter {
     }
 
     /// Whether a purse of `free` credits can pay all rent until `ns`, if nothing else changes: the
-    /// same as `ns < broke_at_ns(free)`, without a division.
+    /// same as `ns < bankrupt_at_ns(free)`, without a division.
     #[must_use]
     pub fn is_payable_until(&self, ns: u64, free: u64) -> bool {
         let passed = u128::from(ns.saturating_sub(self.last_ns));

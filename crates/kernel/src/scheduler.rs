@@ -10,6 +10,9 @@
 //!
 //! Estimated overhead per iteration: two clock reads 50 ns, auction 30–60 ns, ten polls 1 µs,
 //! settlement and bid 100 ns, publication 40 ns. That is 1.3 µs per 100 µs slice.
+//!
+//! The *parent* is the engine's process, which reads each process's balance from a *slot* in shared
+//! memory. *Steal time* is the part of a slice in which the thread did not run; it is not billed.
 
 mod core_market;
 mod core_placement;

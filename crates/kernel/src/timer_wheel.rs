@@ -59,6 +59,7 @@ impl TimerWheel {
             self.due.push(timer);
             return;
         }
+        // The highest group of bits in which the expiry differs from now selects the level.
         let distance = tick ^ self.now_tick;
         let level = ((63 - distance.leading_zeros()) / SLOT_BITS).min(LEVELS - 1);
         let slot = slot_of(tick >> (SLOT_BITS * level));

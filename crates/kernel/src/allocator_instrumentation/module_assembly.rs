@@ -22,7 +22,6 @@ const BRANCH_HINTS: &str = "metadata.code.branch_hint";
 const I64: u8 = 0x7e;
 const KIND_GLOBAL: u8 = 3;
 
-/// Assembles the new module.
 pub(super) fn assemble(
     wasm: &[u8],
     scan: &ModuleScan<'_>,

@@ -96,6 +96,7 @@ struct Writer<'a, 'b> {
 }
 
 impl Writer<'_, '_> {
+    /// Emits a read of operand 0 (destination), 1 (value or source) or 2 (length).
     fn get(&mut self, index: u32) {
         self.operands.get(self.code, index);
     }

@@ -188,6 +188,7 @@ fn with_types(data: &[u8]) -> Result<Vec<u8>> {
     })
 }
 
+/// Declares the added functions by their `TYPES`: fill, copy, probe, count, then each init.
 fn with_functions(data: &[u8], found: &ModuleScan) -> Result<Vec<u8>> {
     extend_section(data, found.added(), |new| {
         for ty in [2, 2, 0, 1].into_iter().chain(found.large.iter().map(|_| 2)) {

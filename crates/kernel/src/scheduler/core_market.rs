@@ -5,6 +5,10 @@
 //! that auction's price, and a tree that has earned a full turn gets the next core that becomes
 //! free. Running trees keep bidding until they have won more than they can use, so CPU shares follow
 //! the bidders' rates wherever a job started. Each cell's Wasm guests bid too, for their own core.
+//!
+//! `allocate_cores` bills the running trees that are due (the *incumbents*), frees the cores whose
+//! turn is over and collects a `Promise` for each core to hand out. `core_placement` then chooses
+//! the cores and freezes the losers. A tree's `CoreClaim` has the cores that it wants and holds.
 
 use std::collections::BTreeSet;
 

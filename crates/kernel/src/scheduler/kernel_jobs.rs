@@ -3,6 +3,10 @@
 //! Such a tree is never in the cell's own auction. It stays thawed while it can pay, and the BPF
 //! program stops it when its allowance is spent. The cell freezes it whenever it must not run, so
 //! that it holds no kernel locks and stays stopped if Linux ejects the scheduler.
+//!
+//! A `KernelJob` is the tree's state in that scheduler. Its *quote* is its bid, and its *allowance*
+//! the cumulative cost at which the program stops it. Each poll reads the program's counters and
+//! bills them. Less often, it *reconciles* them with the cgroup's CPU time, to bill what they miss.
 
 use maxwell_market::Quote;
 

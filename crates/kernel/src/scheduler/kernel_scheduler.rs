@@ -118,6 +118,7 @@ impl Cell {
     /// Bills the jobs when that is due. Moves them to the freezer after an ejection, and back.
     pub(super) fn poll_kernel_scheduler(&mut self, now: u64) -> Result<()> {
         let Some(kernel) = &mut self.kernel else { return Ok(()) };
+        // These are normally opposites. If equal, Linux ejected the scheduler or it was reattached.
         if kernel.is_attached == kernel.maps.is_ejected() {
             kernel.is_attached = !kernel.is_attached;
             return self.switch_scheduler(now);

@@ -1,4 +1,11 @@
 //! State transitions of live processes: blocking, waking, rent collection, funding and bid changes.
+//!
+//! `make_ready` decides whether a process may bid, and records the key and credits under which it
+//! is queued. Callers therefore `dequeue_process` first, while those still match the queue.
+//!
+//! Slices may spend neither the *runway*, one second of rent, nor a *pause reserve*, which pays
+//! rent while the process waits for funds. The parent can allow a tree an *overrun* beyond its
+//! balance (`overrun_uj`), and unpaid rent then does not end that tree.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -149,6 +156,7 @@ impl Cell {
     pub(super) fn wake_early(&mut self, index: usize) -> Result<()> {
         let process = &self.processes[index];
         let ProcessState::Blocked { until_ns } = process.state else { return Ok(()) };
+        // `block` added a finite sleep to the guest's virtual clock in advance, so undo the rest.
         if self.shared.is_virtual() {
             let now = self.clock.now_ns();
             if until_ns == u64::MAX {

@@ -1,4 +1,7 @@
 //! Runs one slice: escrows its cost, polls the guest and settles the bill.
+//!
+//! Under counted metering, a slice is up to `slice_quanta` *quanta* of fuel, and each poll of the
+//! guest runs one. `timed_slice` runs the slices of timed metering, which are settled here too.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};

@@ -26,6 +26,7 @@ impl Cell {
         let Some(tree) = process.tree.as_mut() else { return false };
         let mut billing = process.shared.billing();
         let credits = tree.tax_due_credits.min(billing.unreserved());
+        // `pay_tax` returns the shortfall.
         tree.tax_due_credits -= credits - billing.purse.pay_tax(credits);
         credits > 0
     }

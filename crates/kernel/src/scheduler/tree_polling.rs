@@ -3,6 +3,9 @@
 //! Linux reports none of these events. An idle tree stays thawed so that it can receive the events
 //! that it is blocked on. A tree is polled more often the more recently it slept or woke, and polling
 //! is limited to a share of the cell's time.
+//!
+//! A tree that holds a core is polled by `allocate_cores`. Any other that is `Blocked` is polled by
+//! its wake timer, and returns to the auction through `make_ready`.
 
 use super::Cell;
 use super::core_market::{SAVED_NS_MAX, TURN_NS};
@@ -77,6 +80,7 @@ impl Cell {
         claim.unseen_ns = (claim.unseen_ns + elapsed_ns * cores)
             .saturating_sub(used_ns)
             .min(REPORT_DELAY_NS * cores);
+        // Either sign means that a thread runs outside the tree's cores, so restrict it again.
         if used_ns > possible_ns || tree.has_strayed(&self.market.table) {
             tree.set_affinity(&self.market.table, tree.claim.affinity.clone());
         }
@@ -145,6 +149,7 @@ impl Cell {
         if is_active {
             self.reset_tree_age(index, now);
         }
+        // A tree that is frozen, paused or in debt may not idle thawed: it must bid or be frozen.
         let must_stop = was_stopped || self.processes[index].has_overrun();
         if must_stop || (is_active && !self.has_unfinished_turn(index)) {
             self.processes[index].state = ProcessState::Ready;

@@ -173,7 +173,6 @@ pub(super) fn fd_fdstat_set_flags(
     }
 }
 
-/// Checks `fdflags`.
 pub(super) fn fdflags(flags: u32) -> Result<u16, Errno> {
     let flags = u16::try_from(flags).map_err(|_| Errno::Inval)?;
     if flags & !FLAGS_ALL == 0 { Ok(flags) } else { Err(Errno::Inval) }

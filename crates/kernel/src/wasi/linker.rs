@@ -104,7 +104,7 @@ fn path(fd: u32, pointer: u32, length: u32) -> GuestPath {
     GuestPath { fd, path: buffer(pointer, length) }
 }
 
-/// Defines `$name` as a [`io_call`] call.
+/// Defines `$name` as an [`io_call`]. Its uses name the context `c` and the guest's memory `m`.
 macro_rules! define {
     ($linker:expr, $name:literal, |$context:ident, $memory:ident, $($arg:ident: $type:ty),*|
      $call:expr) => {
