@@ -108,6 +108,7 @@ def check_ignored_secrets(
 
 
 def _has_secret(root: Path, entry: TreeEntry, *, masks_keys: bool) -> bool:
+    """Goes by name for the likes of `api_key.txt`, and by content for `.env` or `server.pem`."""
     if not 0 < entry.status.st_size <= FILE_BYTES_MAX:
         return False
     if _IN_SECRET_DIRECTORY.fullmatch(entry.path):

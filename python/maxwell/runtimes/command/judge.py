@@ -66,9 +66,9 @@ def check_judge(
     cwd = job.folder / "{task}" if has_task_directories or job.attempts_folder else job.folder
     writable = _writable(replace(job, folder=cwd))
     named = _named_script(words)
+    # `own_files.commands` may take a relative script from `home`. Then check that file instead.
     is_moved = job.confine or not os.path.exists(cwd / named)
     if named and not job.vm and is_moved and os.path.isfile(home / named):
-        # See `own_files.commands`.
         words = [str(home / word) if word == named else word for word in words]
         named = str(home / named)
     program = _program(words)
@@ -78,7 +78,7 @@ def check_judge(
         return []
     check_directories(_judge_mounts(replace(job, folder=cwd)), real(cwd), os.environ)
     is_exposed = any(map(home.is_relative_to, writable))
-    # Elsewhere, a file among the arguments is the work to be judged.
+    # If the job cannot write to `home`, its files among the arguments are the work to be judged.
     for word in words if is_exposed else program:
         is_named = bool(named) and word == named
         if not (os.path.isfile(path := cwd / word) or is_named):  # The job could create it.

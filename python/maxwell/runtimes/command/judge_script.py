@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 JOIN_OUTPUT: Final = "exec >&2; "
 """The start of every judge's script."""
 _UNEXPORT: Final = 'set -- "${0}"; unset {0}; {0}=$1; shift; '
-"""A POSIX shell has no `export -n`."""
+"""Keeps a variable for the shell but not its programs. A POSIX shell has no `export -n`."""
 
 
 def judge_script(job: ProcessConfig) -> tuple[str, dict[str, str]]:
@@ -42,9 +42,10 @@ def judge_script(job: ProcessConfig) -> tuple[str, dict[str, str]]:
 
 
 def _unread_columns(job: ProcessConfig, placeholders: Collection[str]) -> list[str]:
-    """Returns the judge-only columns that a judge takes as placeholders, and the keys it ignores.
+    """Returns the judge-only columns whose variables the judge's programs do not get.
 
-    A judge that shows the use of no judge-only column may read any, as an installed program can.
+    Of the columns that its code never reads, these are the placeholders and the answer keys. If it
+    visibly uses no judge-only column, it keeps all, because an installed program may read them.
     """
     if not (job.judge_only and job.confine and job.judge_folder and job.folder) or job.vm:
         return []

@@ -94,7 +94,7 @@ class _Search:
         """The files that a script has written so far. If it runs one, that is its work."""
 
     def _add(self, path: Path) -> bool:
-        """Returns whether the path is one more file of the user."""
+        """Adds a path if it is a new file of the user's own code, and returns whether it was."""
         path = as_path(os.path.normpath(path))
         if path in self.files or path in self._written or len(self.files) >= FILES_MAX:
             return False
@@ -167,7 +167,7 @@ class _Search:
             return
 
     def _script(self, text: str, place: _Place, home: Path) -> None:
-        """Searches the text of a shell script that is in the directory `home`."""
+        """Searches a shell script that is in the directory `home`, which `$0` stands for here."""
         place = place._replace(depth=place.depth + 1)
         for unexpanded, _, outputs, _ in simple_commands(_OWN_DIRECTORY.sub("${0}", text)):
             for word in unexpanded:

@@ -27,6 +27,7 @@ _NOT_CODE: Final = re.compile(
     r"""|(?P<short>(?P<quote>["'])(?>\\.|(?!(?P=quote))[^\\\n])*+(?P=quote)?)""",
     re.DOTALL,
 )
+"""Strings, comments and line continuations. `short` strings stay, since one may name a module."""
 _IMPORT: Final = re.compile(
     r"(?:^|[;:])[ \t]*+(?:from[ \t]++(?P<base>[\w.]++)[ \t]++)?import\b[ \t]*+"
     r"(?P<names>\([\w\s,]*+|[\w \t,.]*+)"
@@ -51,7 +52,7 @@ def read_text(path: Path, bytes_max: int = _TEXT_BYTES_MAX) -> str:
 
 
 def file_state(path: str | Path) -> tuple[int, ...]:
-    """Returns what changes with a file, or with a directory's entries. The time of that is last."""
+    """Returns a value that changes with a file or a directory's entries, ending in the ctime."""
     try:
         status = os.stat(path)
     except OSError, ValueError:
@@ -133,6 +134,7 @@ class ModuleSearch:
         self._folder = folder
         self._roots = [*roots, *(Path(os.path.normpath(folder / entry)) for entry in listed)]
         self._below: dict[tuple[str, tuple[Path, ...]], tuple[Path, ...]] = {}
+        """Caches `_look_up`: for a name in some directories, those of its submodules."""
         self._mapped: dict[str, Path] = {}
         for site in _site_directories(prefix, env):
             added = _site_additions(site)

@@ -71,7 +71,7 @@ class Foreground:
         # Discard pending terminal signals, which were intended for the command.
         pending: list[int] = []
         while self._handled and (info := signal.sigtimedwait(self._handled, 0)):
-            if info.si_code <= 0:
+            if info.si_code <= 0:  # A process sent it, not the kernel.
                 pending.append(info.si_signo)
         signal.pthread_sigmask(signal.SIG_SETMASK, self._mask)
         for number in pending:

@@ -17,6 +17,9 @@ which kills the command but not the VM. It sends these reports, one per packet:
     ("vm", "out_of_memory")
     ("vm", "failed", code, message, hint) the runner is about to exit
 
+After a suspension, it executes a small *placeholder* with the same PID and descriptors. At the next
+request, that executes the runner again, with a `Launch` whose `connections` is not None.
+
 Because the runner is frozen with its job, its timeouts count only the time in which it could run,
 and it must not hold a lock that other jobs need.
 """

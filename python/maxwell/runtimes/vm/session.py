@@ -118,6 +118,7 @@ class Session:
         self.transfer: Final = FileTransfer(spec.shares, limit_bytes, state.files)
         self._syncs_due = self.transfer.completed
         self._awaits_final_flush = False
+        """Whether the guest's next flush follows the exit, and so leaves a consistent disk."""
         self.is_stopped = False
         self.write_failure = ""
 
@@ -242,6 +243,7 @@ class Session:
         """
         process, channel = self._monitor.process, self.channel
         channel.flush()
+        # The descriptor None stands for an endpoint that never blocks, such as the file transfer.
         masks: dict[int | None, int] = dict.fromkeys((*others, process.console_fd), select.POLLIN)
         for descriptor, events in (
             channel.interest(),

@@ -55,6 +55,7 @@ class StreamState(msgspec.Struct):
     """The state of one stream. It is part of a checkpoint."""
 
     is_reading: bool = True
+    """Whether data may still pass from the endpoint to the guest. `is_writing` is the reverse."""
     is_writing: bool = True
     credit: int = WINDOW_BYTES
     """The number of bytes that the guest can accept."""

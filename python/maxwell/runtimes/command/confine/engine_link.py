@@ -1,4 +1,8 @@
-"""The HTTP proxy's side of `maxwell.engine.subsystems.proxy_links`."""
+"""The HTTP proxy's side of `maxwell.engine.subsystems.proxy_links`.
+
+The proxy connects to the engine, sends its job's pid and any refusal, and receives the job's
+`EgressRules`. The engine announces a change by closing that connection, and the proxy asks again.
+"""
 
 from __future__ import annotations
 

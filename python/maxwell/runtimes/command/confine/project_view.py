@@ -1,4 +1,8 @@
-"""Shows a sandbox selected files of a project that is not its working directory."""
+"""Shows a sandbox selected files of a project that is not its working directory.
+
+The project is the directory from which a judged job was submitted. `own_files.views` builds one
+`ProjectView` for the job's command and one for its judge, and `Confinement.wrap` mounts it.
+"""
 
 from __future__ import annotations
 
@@ -29,8 +33,9 @@ class ProjectView(NamedTuple):
         programs: the names of the programs that the command may start.
         cwd: the path of the working directory in the sandbox, if it is not the host's.
         has_repository: whether to show the git repository around the working directory.
-        ways: other paths of `home`, which lead through links.
-        aliases: links to create in the project, with their targets.
+        ways: the other paths by which the judge names `home`. Their symlinks are recreated.
+        aliases: pairs of a path in the project and the attempt's file that it should link to, so
+            that a judge finds the job's work, such as `solution.py`, beside its own script.
     """
 
     home: Path
@@ -45,17 +50,19 @@ class ProjectView(NamedTuple):
 
 def show_project(mounts: MountPlan, view: ProjectView, environ: Mapping[str, str]) -> None:
     """Mounts the files of a view. Call it first, because it may have to cover the project."""
+    # Every sandbox shows /opt and /usr, so hide a project there unless the user has mounted it.
     is_given = any(map(view.home.is_relative_to, mounts.directories))
     if is_system_path(view.home) and not (is_given or unsafe_directory_reason(view.home, environ)):
         mounts.conceal(view.home)
     for way in view.ways:
         mounts.follow(way)
     for path in view.shown:
+        # An untrusted path is in the job's writable directories, which are mounted already.
         if mounts.is_untrusted(path) or (path.is_dir() and unsafe_directory_reason(path, environ)):
             continue
         mounts.expose(path)
         if path.is_dir():
-            mounts.directories += (path,)
+            mounts.directories += (path,)  # These are searched for `.env` files and runs to hide.
     for link, target in view.aliases:
         if view.home == link.parent and not mounts.is_visible(link):
             mounts.link(link, target)
@@ -89,7 +96,7 @@ def uv_environment(home: Path, environ: Mapping[str, str]) -> Path | None:
 
 
 def show_uv_project(mounts: MountPlan, home: Path, environ: Mapping[str, str]) -> dict[str, str]:
-    """Mounts the settings of a uv project; returns the variables with which uv runs it as it is."""
+    """Mounts a uv project's settings; returns variables that select its read-only environment."""
     if mounts.is_visible(own := mounts.cwd / "pyproject.toml") and os.path.isfile(own):
         return {}  # The job has a project of its own.
     if mounts.is_untrusted(home) or (venv := uv_environment(home, environ)) is None:

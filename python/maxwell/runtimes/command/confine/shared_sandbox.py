@@ -1,4 +1,4 @@
-"""Builds the sandbox of a confined batch's shared process, which tasks tell what to import.
+"""Builds the sandbox of a confined batch's shared process, whose imports untrusted tasks choose.
 
 It shows the system's files and the interpreter's installation, all read-only, and has no network.
 """
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 _SYSTEM_LIBRARIES: Final = ("/usr/lib", "/usr/lib64", "/usr/local/lib")
 _LOADER_VARIABLES: Final = ("LD_LIBRARY_PATH", "LD_PRELOAD", "PYTHONHOME", "PYTHONUSERBASE")
 _TASKS_ONLY: Final = ("--unshare-pid", "--as-pid-1", "--unshare-cgroup-try", "--disable-userns")
-"""Its forks join namespaces of those kinds, which must lie below its own."""
+"""Options to omit, because forks can join a task's namespaces only if those lie below their own."""
 _SECCOMP_FD: Final = 5
 _WRITABLE: Final = "its interpreter or Maxwell is in a directory that tasks can write"
 

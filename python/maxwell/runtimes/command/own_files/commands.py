@@ -39,7 +39,9 @@ class ProjectCommand(NamedTuple):
 def project_command(files: Ownership, words: Sequence[str], *, is_judge: bool) -> ProjectCommand:
     """Returns a job's command or its judge as it runs in the job's directory.
 
-    A script of that directory takes precedence, unless a sandboxed job could pass it to its judge.
+    Relative paths of the project's code become absolute, or the project joins `PYTHONPATH` for
+    `python -m`. A script of the same name in the job's directory takes precedence, except for a
+    confined judge, because the job could have written it.
     """
     home = files.judge_home if is_judge else files.project
     if files.folder == home:

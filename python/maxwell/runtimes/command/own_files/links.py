@@ -58,10 +58,12 @@ def _script_names(files: Ownership, words: Sequence[str]) -> set[str]:
 
 
 def _judge_names(files: Ownership, words: Sequence[str]) -> set[str]:
+    """Returns the top-level entries with the judge's code or data that its paths start with."""
     home = files.judge_home
     tops = {*_tops(NamedPaths(words)), *_tops_of_code(paths_of_code(files.judge_code))}
     entries = (*directories_of(files.judge_code), *matching(files.judge_code, home, TOP_LEVEL))
     code, data, tests = (top_names(one, home) for one in (entries, files.judge_data, files.tests))
+    # A test runner or a wildcard can reach data that no path spells out.
     if TEST_RUNNER.search(files.job.judge) or any("*" in top for top in tops):
         tops |= (data - code) | (data & tests)
     return tops & (code | data)

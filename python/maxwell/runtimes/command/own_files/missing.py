@@ -53,6 +53,7 @@ def missing_file(
         return None
     code = {*files.command_code, *(files.judge_code if is_judge else ())}
     frames = [name for name in _FRAME.findall(output) if not _LIBRARY_FRAME.match(name)]
+    # Any frame of the traceback that is neither a library's nor the user's may be an answer's.
     is_own = (Path(name) in code or _is_shown_code(name, files) for name in frames)
     if not all(is_own) or (is_judge and not frames):
         return None
@@ -109,6 +110,7 @@ def _candidates(error: str, files: Ownership) -> Iterator[Path]:
         return
     for found in _PATH.finditer(error):
         name = found[1] or found[2] or found[3].rstrip(".")
+        # Take quoted text, and a bare word only if it has `.` or `/` or precedes a colon.
         if found[3] is None or re.search(r"[./]", name) or error.startswith(":", found.end()):
             yield _in_project(name, files)
 

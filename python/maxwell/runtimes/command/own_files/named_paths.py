@@ -220,6 +220,7 @@ def _string(node: ast.AST) -> str:
 
 
 def _written_by(call: ast.Call, modes: str = "wax") -> str:
+    """Returns the path that a call writes, as `open` does with one of `modes`; otherwise ""."""
     match call:
         case ast.Call(func=ast.Name(id="open"), args=[path, mode, *_]):
             return _string(path) if re.search(f"[{modes}]", _string(mode)) else ""

@@ -151,13 +151,18 @@ class Ownership:
         if not with_parents(files).isdisjoint(self._writable_roots):
             # A job could make it import any file of the host.
             files = tuple(file for file in files if home in real(file).parents)
-        if any("../" in word for word in command):
+        if any("../" in word for word in command):  # It may be relative to the job's directory.
             above = _in_real_directories(named_code(command, self.folder, self.env))
             files += tuple(f for f in above if home in real(f).parents and not self.is_writable(f))
         return files
 
     def _is_work(self, path: Path) -> bool:
-        """A job does not get to replace a file of its judge just by naming it."""
+        """Returns whether a path in the project stands for a file that the job writes.
+
+        If it is missing or named like an output, a mention by the command or its task is enough.
+        Otherwise the command must visibly write it, and it must not look like the judge's, so that
+        a job cannot replace a file of its judge just by naming it.
+        """
         if self.judge_home not in path.parents or path in members(self.command_code):
             return False
         name = str(path.relative_to(self.judge_home))
@@ -179,9 +184,10 @@ class Ownership:
         return {*map(os.path.normpath, (*self.command_paths.mentioned, *FILE_NAME.findall(values)))}
 
     def _filled(self, name: str, *, is_cut: bool = True) -> Iterator[str]:
-        """Yields what a path may stand for: the directory before its unknown part, if it has one.
+        """Yields the paths that a name with unknown parts may stand for.
 
-        Otherwise, that part is taken to be one of the task's values.
+        With `is_cut`, `expected/{id}.txt` gives `expected`. Otherwise, or without a directory, the
+        unknown part is replaced with each of the task's values.
         """
         name = re.sub(r"^(\$\{0%/\*\}|\$\w+|\$\{\w+\}|\{[^{}]*\})?/", _without_base, name)
         if not UNKNOWN.search(name):

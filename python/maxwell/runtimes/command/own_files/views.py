@@ -116,7 +116,7 @@ def top_names(paths: Iterable[Path], home: Path) -> set[str]:
 
 
 def _with_packages(code: Files, home: Path) -> set[Path]:
-    """A package may load any of its modules and data files, so it stands for them."""
+    """Replaces each module with its whole package, which may load any of its other files."""
     packages: set[Path] = set()
     for directory in directories_of(code):
         inside = takewhile(lambda one: not is_within(home, one), (directory, *directory.parents))
@@ -135,7 +135,7 @@ def batch_files(files: Ownership, shown: Iterable[Path]) -> set[Path]:
     found |= tracking_repositories(found)
     for root in outermost([*shown, *given]):
         found.update(find_records(root) if root.is_dir() else ())
-    if job.batch:
+    if job.batch:  # Hide the entry that holds the tasks' directories, unless it has needed files.
         for name in top_names([files.folder], files.project):
             needed = files.command_code, files.judge_code, (*files.judge_data, *given)
             if not any(files.project / name in with_parents(paths) for paths in needed):
@@ -144,5 +144,5 @@ def batch_files(files: Ownership, shown: Iterable[Path]) -> set[Path]:
 
 
 def _programs(paths: NamedPaths) -> tuple[str, ...]:
-    """`uv` may also follow a program such as `timeout`."""
+    """Returns the programs to mount. `uv` also counts as an argument, as in `timeout 5 uv run`."""
     return tuple(sorted(paths.programs | (paths.read & {"uv"})))

@@ -1,7 +1,8 @@
 """Decides which host files a VM receives, by the rules of `--confine`.
 
-Paths that a sandbox mounts read-only because the user later trusts their content, such as `.git`,
-are left out of a VM.
+A *share* is a host directory that is copied into the guest, and whose changes may be copied back.
+Paths whose content the user later trusts, such as `.git` and virtual environments, are *excluded*,
+where a sandbox would mount them read-only. `.env` files are *replaced* with masked copies.
 """
 
 from __future__ import annotations
@@ -82,7 +83,7 @@ def plan_shares(
             layout.exclude([root / NODE_DIR])
     counter = SizeCounter()
     layout.exclude(map(Path, excluded or ()))
-    for root in layout.directories if excluded is None else ():
+    for root in layout.directories if excluded is None else ():  # Only a first plan lists files.
         layout.exclude(_find_trusted(layout.share(root), counter))
     mask_env_files(layout, confinement.env_files if confinement else (), gateway_variables or {})
     shares = {root: layout.share(root) for root in layout.directories}
@@ -95,7 +96,11 @@ def plan_shares(
 
 
 def share_warnings(shares: Sequence[Share], spec: AssignedJob) -> tuple[str, ...]:
-    """Checks each share's exclusions. The sender has checked an uploaded or carried directory."""
+    """Returns the warnings about each share's exclusions.
+
+    Share 0 is the working directory, to which alone the job's `exclude` applies. It is skipped if
+    it is a copy from a client or another node, because the sender has checked it.
+    """
     is_copy = bool(spec.directory_id or spec.guest_folder)
     return tuple(
         warning
@@ -106,7 +111,11 @@ def share_warnings(shares: Sequence[Share], spec: AssignedJob) -> tuple[str, ...
 
 
 class _Layout:
-    """Assigns excluded and replaced paths to the innermost share. Implements `FileLayout`."""
+    """Assigns excluded and replaced paths to the innermost share.
+
+    It implements `FileLayout`, so that `mask_env_files` can treat it like a sandbox's mounts. A
+    share excludes the shares inside it, which are copied separately.
+    """
 
     def __init__(self, cwd: Path, dirs: Sequence[DirConfig], patterns: Sequence[str]) -> None:
         requested = {Path(os.path.realpath(entry.host)): entry.read_only for entry in dirs}

@@ -1,4 +1,8 @@
-"""Describes the shares to a guest and applies the change sets that it sends back."""
+"""Describes the shares to a guest and applies the change sets that it sends back.
+
+Each share has a `Baseline`: the versions of its entries that the guest received (`copied`) or has
+sent back (`written`). A host file of any other version is a conflict, and is not overwritten.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +63,7 @@ class FileTransfer:
         ]
         if state:
             self._baselines = _decode_state(state, shares)
-        # A recovery names the paths that the guest has changed, so this precedes the adjustments.
+        # The paths that a recovery's guest must send again. The loop below adds others to `absent`.
         self._repeated = [
             x.written.keys() | x.absent if is_recovery else () for x in self._baselines
         ]

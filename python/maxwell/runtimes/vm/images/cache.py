@@ -58,13 +58,14 @@ class Survey:
     """
 
     def __init__(self) -> None:
+        # An image is fixed, with its bases, if it is in use, `kept` (not a cached one), `pinned`
+        # by a suspended VM, or `stalled` (held by a client that only waits for a build).
         self._images = {image.digest: image for image in list_images()}
         images = self._images.values()
         cached = [image for image in images if image.is_cached]
         used_s = {image.digest: cache_mark(image.path).stat().st_mtime for image in cached}
         self._in_use = {x.digest for x in images if _is_in_use(x, used_s.get(x.digest, 0))}
         kept = self._with_bases(x.digest for x in images if not x.is_cached)
-        # A suspended VM pins its image, and a stalled one is held by a client that awaits a build.
         pinned = {x.digest for x in cached if pinned_checkpoints(x.path)}
         stalled = {x.digest for x in cached if is_claimed(x.path, "stalled")}
         self._building = self._with_bases(x.digest for x in cached if is_claimed(x.path, "build"))

@@ -84,7 +84,7 @@ def apply_layers(base: Path, layers: Sequence[Path], metadata: Metadata, staging
 
 
 def _write_delta(base: Path, layers: Sequence[Path], metadata: Metadata, output: Path) -> bool:
-    """Returns False if the image has to be a whole file.
+    """Writes the image as a delta of `base`, or returns False if it has to be a whole file.
 
     Root in a guest can read all of its drive, so that must not have a file or variable that one
     template added and a later one removed: it may be a secret.
@@ -93,7 +93,7 @@ def _write_delta(base: Path, layers: Sequence[Path], metadata: Metadata, output:
         return False  # A snapshot cannot be built again, so a copy of its file must be complete.
     drive = file_system_of(base)
     needs_blocks = bool(layers) or _shows_old_variables(drive, metadata)
-    if needs_blocks and select_backend().monitor != "qemu":
+    if needs_blocks and select_backend().monitor != "qemu":  # Only QEMU reads qcow2.
         return False
     with open_image(base) as content, output.open("wb") as file:
         delta = DeltaWriter(file, base, content)
@@ -116,7 +116,7 @@ def _removes_built_file(tree: LayeredTree, drive: Path) -> bool:
     """Returns whether the layers delete or replace a file that may be an earlier template's."""
     whole = delta.base if (delta := read_delta(drive)) else drive
     metadata = read_metadata(whole)
-    with whole.open("rb") as file:
+    with whole.open("rb") as file:  # Templates' files lie after those of the imported image.
         imported_bytes = 0 if metadata and metadata.template else trailer_offset(file)
     return any(inode.offset >= imported_bytes for inode in tree.removed_inodes())
 

@@ -73,7 +73,7 @@ def remove_tenant_images(grant_ids: Collection[str]) -> None:
 
 
 def remove_names(names: Collection[str]) -> None:
-    """Removes names, and deletes the endpoint's images that are no longer needed."""
+    """Removes any given names, and deletes the endpoint's images that are no longer needed."""
     with translate_os_errors("remove a template"), locked(_LOCK):
         with locked("images"):
             for name in names:
@@ -81,6 +81,7 @@ def remove_names(names: Collection[str]) -> None:
                 forget_name(name)
             for image in list_images():
                 builds = build_names(image) if image.template else []
+                # Keep the newest build IDs, but none if they are the image's only names.
                 for name in builds[_BUILD_IDS_MAX if len(builds) < len(image.names) else 0 :]:
                     name_link(name).unlink()
         remove_untagged(only_templates=True)

@@ -47,7 +47,7 @@ def pin_image(image: str | Path, checkpoint: str | Path) -> None:
     target = os.path.abspath(checkpoint)
     with suppress(OSError):
         directory.mkdir(exist_ok=True)
-        pinned_checkpoints(Path(image))
+        pinned_checkpoints(Path(image))  # Deletes stale pins.
         (directory / hashlib.sha256(os.fsencode(target)).hexdigest()[:32]).symlink_to(target)
 
 

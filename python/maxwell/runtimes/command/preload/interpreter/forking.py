@@ -1,4 +1,13 @@
-"""Forks a task and its supervisor; see `crates/supervisor/src/shared_process.rs`."""
+"""Forks a task and its supervisor; see `crates/supervisor/src/shared_process.rs`.
+
+A task gets the same ancestors as an ordinary job, so that it can outlive the shared process:
+
+1. The fork server sends the supervisor's arguments, and the job's channel, directory and stdin.
+2. This process clones itself into a child of the fork server. The reply is the clone's PID, or 0
+   after a failure, for which the fork server starts the job the ordinary way.
+3. The clone forks the task, and then executes the supervisor's program.
+4. The task gets its settings from that supervisor over `link`, and waits to be started.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +25,7 @@ def fork_task(fork_server: socket, engine: socket) -> Task | None:
     arguments, descriptors = system.receive_request(fork_server)
     pid = system.clone_sibling()
     if pid != 0:
-        if pid < 0:
+        if pid < 0:  # Otherwise the clone replies.
             fork_server.send(b"0")
         for descriptor in descriptors:
             os.close(descriptor)
@@ -56,7 +65,11 @@ def _fork_under_supervisor(arguments: list[bytes], channel: int, link: socket) -
 
 
 def _await_start(link: socket) -> Task:
-    """Takes the steps of `Launch::become_command` that the supervisor cannot take from outside."""
+    """Takes the setup steps that the supervisor cannot take from outside, and waits to start.
+
+    `Launch::set_up_fork` is the other end, and `+` and `-` mean yes and no. The reply says whether
+    this process is in the job's cgroups, and how many page faults the erasure tax must ignore.
+    """
     system.die_with_parent()
     os.setpgid(0, 0)
     (huge_pages, *cgroup_files), (stdout, stderr, spec) = system.receive_request(link)
@@ -68,7 +81,7 @@ def _await_start(link: socket) -> Task:
     outcome = b"+" if cgroup_files and _enter_cgroups(cgroup_files) else b"-"
     faults = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
     link.send(outcome + faults.to_bytes(8, "little"))
-    if not link.recv(1):
+    if not link.recv(1):  # Any byte starts the task.
         os._exit(127)
     return task
 
@@ -77,7 +90,7 @@ def _enter_cgroups(paths: list[bytes]) -> bool:
     try:
         for path in paths:
             with open(path, "wb", buffering=0) as file:
-                file.write(b"0")
+                file.write(b"0")  # PID 0 means the writer.
     except OSError:
         return False
     return True

@@ -39,6 +39,7 @@ class TaskImports:
         self._snapshot = snapshot
         self._settings = settings
         self._is_first = not shared.tried
+        """Whether no earlier task has reported an import, so that other jobs wait for this one."""
         self._tested = {*TESTED, *sys.stdlib_module_names}
         """The packages that are shared by default, and those that this task has seen them load."""
         self._first_variables: dict[bytes, bytes] = {}
@@ -65,7 +66,11 @@ class TaskImports:
             sender.send(json.dumps(message).encode())
 
     def _around(self, name: str) -> AbstractContextManager[object]:
-        """Returns the context in which a module is loaded; see `intercept_imports`."""
+        """Reveals a shared module, or returns a context that reports the end of its import.
+
+        Only the outermost import of a library that may be shared is reported as an `Import`. Its
+        context is this object. Imports within it only add to its `packages`.
+        """
         if name in sys.modules or sys.is_finalizing():
             return nullcontext()
         if name in self._shared.by_module:

@@ -59,6 +59,11 @@ def fork_into_sandbox(listener: socket, engine: socket) -> Task | None:
 
 
 def _become_task(link: socket) -> Task:
+    """Talks first to the signal proxy, which then builds the sandbox, and then to its init.
+
+    Each gets a PID. The proxy sends `-` to forbid huge pages, the task and the cgroups' files.
+    Init sends the directory, streams and namespaces, and finally a byte that starts the task.
+    """
     own = [os.stat(f"/proc/self/ns/{name}").st_ino for name in _NAMESPACES]
     user_namespace = os.open("/proc/self/ns/user", os.O_RDONLY)
     system.send_descriptor(link, b"%d" % os.getpid(), user_namespace)

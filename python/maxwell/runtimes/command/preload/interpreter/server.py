@@ -59,7 +59,7 @@ class Server:
         settings, listeners = system.receive_packet(engine)
         self._settings = Settings(*json.loads(settings))
         self._fork = fork_task
-        for listener in listeners:
+        for listener in listeners:  # Only a confined batch sends one; see `messages`.
             fork_server.close()
             self._fork_server, self._fork = socket(fileno=listener), fork_into_sandbox
             give_up_other_processes()
@@ -142,6 +142,7 @@ class Server:
     def _load_one(self, request: Import) -> None:
         if request.name in sys.modules:
             return
+        # A rehearsal doubles the time, so it is skipped until some import has been refused.
         if not self._left_out or self._passes_rehearsal(request):
             recording = Recording(request, self._settings, partial(self._retire, "spoiled"))
             shared = Importer(recording, self._shared, self._left_out).run()

@@ -1,4 +1,10 @@
-"""Watches the environment variables that an import reads and sets."""
+"""Watches the environment variables that an import reads and sets.
+
+A read becomes a check that the task has the same value, and a change is repeated in the task. The
+shared process lacks the values of keys, columns and what the task sets, so reading one refuses the
+import. A module that has listed all variables gets a *stand-in* instead, and is refused only if it
+uses or keeps that.
+"""
 
 from __future__ import annotations
 
