@@ -109,6 +109,7 @@ SYSTEM_FILES: Final = (
 )
 
 _NAME: Final = re.compile(r"(?<![\w-])-*+(?P<name>[\w-]{1,80}+)(?:\\?[\"'])?[ \t]*+[:=]")
+# The forms "VALUE", 'VALUE', \"VALUE\" inside a string, and a bare VALUE, each with its own group.
 _VALUE: Final = re.compile(
     r"""\s*+"((?>\\.|[^"\\\n])*+)|\s*+'([^'"\\\n]*+)|\\"([^"\\\n]*+)"""
     r"""|[ \t]*+(?![{\[#])([^\s"'\\,)}\]]*+)"""

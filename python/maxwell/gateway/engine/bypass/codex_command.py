@@ -15,6 +15,7 @@ RECIPE: Final = (
     """sh -c 'CODEX_API_KEY=$OPENAI_API_KEY codex exec -c openai_base_url=$OPENAI_BASE_URL "$0"'"""
 )
 _LENGTH_MAX: Final = 4_096
+# Matches Codex as the program, as its npm package, or within a script such as `codex exec …`.
 _CODEX: Final = re.compile(
     r"^(?:[^\0]*/)?codex(?:\0|$)|@openai/codex\b"
     # A harness that takes the agent's name as an option, as Harbor does, sets the URL itself.
@@ -22,6 +23,7 @@ _CODEX: Final = re.compile(
     r"(?<![\w.-])codex[\0 ]+(?:-|(?:e|exec|review|resume|app-server)\b)"
 )
 _ROUTED: Final = re.compile(r"base_url\s*=[\s\\\"']*\$\{?\w+_(?:BASE_URL|API_BASE)")
+"""Matches a setting such as `openai_base_url=$OPENAI_BASE_URL`."""
 
 
 def codex_warnings(argv: Sequence[str]) -> list[str]:

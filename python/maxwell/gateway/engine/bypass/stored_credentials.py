@@ -105,7 +105,7 @@ class StoredCredentials:
         return {name.upper().replace("-", "_") for name in names}
 
     def search(self, environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) -> None:
-        """Does a bounded amount of work, and never raises."""
+        """Fills in the attributes. It does a bounded amount of work, and never raises."""
         cwd = Path(os.path.realpath(cwd))
         home = Path(environ.get("HOME") or os.path.expanduser("~"))
         self.anthropic_login = _anthropic_login(environ, cwd, home)
@@ -134,7 +134,7 @@ class StoredCredentials:
         return data
 
     def _add_settings(self, path: Path, file: SettingsFile, named: frozenset[str]) -> Sequence[str]:
-        """Returns the paths that the file's MCP servers may use."""
+        """Records a file's settings, and returns the paths that its MCP servers may use."""
         try:
             data = self._read(path)
         except OSError:

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.engine.bypass.withholding import Withholding
 
 _IGNORE_VARIABLE: Final = "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS"
+# Matches `source .env`, `. ./.env.local` and `export $(cat .env)`.
 _SHELL_OVERRIDE: Final = re.compile(
     r"(?:^|[;&|]|\bthen\b)[ \t]*+(?:source|\.)[ \t]++[^\n;&|#]{0,200}?(?P<sourced>\.env[\w.]*+)"
     r"|\bexport[ \t]++\$\([^)\n]{0,200}?(?P<exported>\.env[\w.]*+)",
@@ -32,6 +33,7 @@ _DOTENV_OVERRIDE: Final = re.compile(
 )
 """Matches Node's `dotenv`, and the program of Python's."""
 _DROPS_GUARD: Final = re.compile(r"\bPYTHONPATH=(?!\S{0,200}?\$\{?PYTHONPATH)")
+"""Matches `PYTHONPATH=src`, which removes `env_guard`, but not `PYTHONPATH=src:$PYTHONPATH`."""
 _PYTHON_OVERRIDE: Final = re.compile(
     r"\bload_dotenv\([^)]{0,200}?\boverride *+= *+True|\bdotenv_values\("
 )
@@ -55,7 +57,7 @@ _AGENT: Final = re.compile(
     rf"({'|'.join(PREFERRED_SETTINGS)})(?:-ai|-chat|-code)?(?![^\s@;)])",
     re.MULTILINE,
 )
-"""Matches an agent's program or package where a command begins."""
+"""Matches an agent's program or package where a command begins, as in `A=1 npx -y opencode-ai`."""
 _COMMENT_OR_CASE_LABEL: Final = re.compile(
     r"^[ \t]*+#.*+|(?:^|;;|\bin )[ \t]*+[^\s();|]++(?: *+\| *+[^\s();|]++)*\)", re.MULTILINE
 )

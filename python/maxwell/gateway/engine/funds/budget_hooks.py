@@ -18,7 +18,11 @@ if TYPE_CHECKING:
 
 
 class ClusterShare(Protocol):
-    """The part of a job's funds that its node may spend without the cluster."""
+    """The part of a job's funds that its node may spend without the cluster.
+
+    Calls beyond it are sent only once the cluster has stored an export of the ledger with their
+    reservations. They are stranded if the node is cut off before that.
+    """
 
     @property
     def is_cut_off(self) -> bool: ...

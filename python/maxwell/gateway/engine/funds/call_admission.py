@@ -300,7 +300,7 @@ class CallAdmission:
         self.table.move(call, Phase.SENT)
 
     def is_overdrawn(self, call: Call) -> bool:
-        """Returns whether a reserved call draws on a shared dollar limit that is now exceeded."""
+        """Returns whether an unsent call must give up its funds, because its limits changed."""
         if self._owner.cluster is not None and self._owner.cluster.is_stranded:
             return True
         if call.funds.is_soft:

@@ -276,7 +276,7 @@ class CallFunding:
         """Returns the payer's part of a reservation, plus the part that a sub-budget pays."""
         whole, trial = self._totals.from_payer(purse, request.most), approval.trial
         if trial is not None and approval.amount == self._totals.from_payer(purse, trial.amount):
-            is_chosen_here = bool(trial.pools)
+            is_chosen_here = bool(trial.pools)  # One that is only offered to the payer has none.
             if is_chosen_here or approval.amount != whole:
                 return trial.amount
         # A soft approval includes the expected cost, which need not fit.

@@ -14,6 +14,8 @@ Terms:
                 its cost.
     lock step   a program that starts no next step until every conversation has its reply, so
                 that holding one would stop all
+    pool        workers that each begin a new sample when their last one has finished
+    runaway     a conversation that loops, or is far longer than others. It goes last.
     least       the cost of a call's shortest useful reply; `worst` is its worst case
 """
 
@@ -35,6 +37,7 @@ ENDED_MAX: Final = 2_048
 _REACTION_NS: Final = NS_PER_S
 """The time in which a program reacts to a reply, by scoring a sample or starting a sub-agent."""
 _PROMPT_NS: Final = NS_PER_S // 20
+"""A call that ends a long silence this soon after any reply has waited for that reply."""
 _CHILD_NS_MAX: Final = 600 * NS_PER_S
 _LOCK_STEP_NS: Final = 3_600 * NS_PER_S
 
@@ -71,6 +74,7 @@ class FinishingOrder:
         self._idle = OrderedDict[int, _Conversation]()
         self._ended = OrderedDict[int, _Conversation]()
         self._held: dict[int, tuple[int, int]] = {}
+        """The `_rank` of each. `_heap` has the same ranks, and outdated ones."""
         self._busy_children: set[int] = set()
         self._has_pool = False
         """Whether a conversation of several calls has begun after another one finished."""
@@ -153,6 +157,8 @@ class FinishingOrder:
         """Admits and yields the held conversations that may go on now."""
         self._end_silent(self._clock())
         while one := self._first():
+            # Holding calls seems to stop the program itself, as when they use up its connections.
+            # They are then released even if they do not fit.
             is_blocking = self._stalls > 1 or (
                 self._connections == self._busy_max and 2 * len(self._held) > self._connections
             )
@@ -190,6 +196,7 @@ class FinishingOrder:
         if is_refused:
             self._end(one)
         elif one.tools is not None and self._forecast.is_last(one.tools):
+            # Only a whole sample shows what the others will need. The rest is side work.
             if one.steps == 1 or one.is_deputy or self._is_child(one):
                 self._forecast.on_side_work(
                     0 if one.is_first_wave and one.steps == 1 else one.spent
@@ -218,6 +225,7 @@ class FinishingOrder:
         one.tools, self._stalls = None, 0
 
     def _is_exempt(self, one: _Conversation, funds: int, worst: int) -> bool:
+        """Returns whether a call goes on regardless of the other conversations' claims."""
         if not self.may_hold or self._clock() < self._lock_step_until_ns:
             return True
         if self.covers_all(funds, worst):
@@ -268,8 +276,10 @@ class FinishingOrder:
         one.claim = claim
 
     def _end_silent(self, now_ns: int) -> None:
+        """Ends the conversations that have been idle too long, and counts the stalls."""
         while one := next(iter(self._idle.values()), None):
             since_ns = one.idle_since_ns
+            # It may be waiting for a child, so its silence starts when no child is busy.
             if (self._has_parents or one.steps == 1) and now_ns - since_ns < _CHILD_NS_MAX:
                 since_ns = now_ns if self._busy_children else max(since_ns, self._child_ns)
             is_due = now_ns - since_ns > self._forecast.patience_ns

@@ -21,6 +21,10 @@ if TYPE_CHECKING:
 PayerState = Literal[
     "unasked", "ask_again", "crowded", "asked", "deciding", "beyond_lease", "denied"
 ]
+"""Before an `Ask`, a call is `unasked`, has `asked`, or must `ask_again` after using an answer. An
+optional offer is `crowded` if the payer has just denied one. The `Ask` then yields a `Grant`,
+`deciding`, `denied`, or `beyond_lease` for an optional offer that a capped lease does not cover.
+"""
 
 
 class Grant(Struct, frozen=True):

@@ -90,6 +90,7 @@ class ReplyLengths:
         return max(self._usual, input_tokens // _INPUT_PER_OUTPUT)
 
     def _usual_room(self) -> int:
+        """Returns the least room at which cutting the longer replies wastes little enough."""
         floor = best = _FIRST_TOKENS * _HALVED_AFTER // (_HALVED_AFTER + len(self._replies))
         allowed = sum(map(sum, self._replies)) * _WASTE_PERCENT // 100
         for longer, (output, input_cost) in enumerate(sorted(self._replies, reverse=True)):

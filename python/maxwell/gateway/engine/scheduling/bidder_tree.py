@@ -2,8 +2,8 @@
 
 Bidders form a tree, such as account, grant and job. Each node runs the CPU auction among its
 children, so a bidder's share does not depend on how many descendants it has. Wins are of equal
-size and calls are not, so a bidder owes wins in proportion to its previous call. Two rules come
-before the auction:
+size and calls are not, so a bidder owes wins in proportion to its previous call. The first to win
+all that it owes gets the turn. Two rules come before the auction:
 
 - An eighth of a node's capacity goes to the child that has waited longest, whatever it bids.
 - A call whose prompt cache is about to expire goes next, unless its bidder is far ahead already.
@@ -156,6 +156,7 @@ class BidderTree[T]:
             parent = node.parent
             assert parent is not None
             if len(parent.waiting) > 1:
+                # A turn given by age costs seven times what another earns, so it gets an eighth.
                 parent.oldest_credit += wins * (1 - OLDEST_DIVISOR * (parent in self._by_age))
                 node.owed_wins = min(max(0, node.owed_wins), _OWED_WINS_MAX + wins) + wins
             node.wins = node.prices_ppm = 0

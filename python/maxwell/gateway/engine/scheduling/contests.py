@@ -193,7 +193,11 @@ class BatchContests:
     def _limit_jobs(
         self, weights_ppm: Mapping[str, int], waiting: _Waiting, limited: Container[str]
     ) -> None:
-        """Lowers `_jobs_max`. The batches that were `limited` before grow only gradually."""
+        """Lowers `_jobs_max`. The batches that were `limited` before grow only gradually.
+
+        Each job is taken to add one waiting call, so `spare` is the number of calls that a batch
+        lacks, or negative if it has too many. The full weight is `PPM`.
+        """
         leading = [waiting.calls[name] for name, ppm in weights_ppm.items() if ppm == PPM]
         most, fewest = max(leading), min(leading)
         backlog = waiting.calls.total()

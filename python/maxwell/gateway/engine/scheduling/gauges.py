@@ -119,7 +119,11 @@ class LearnedPace(Pace):
 
 
 class Mark(NamedTuple):
-    """The state of a `ReportedLimit` after it has counted a call."""
+    """The state of a `ReportedLimit` after it has counted a call.
+
+    `uncorrected` is the predicted level less all corrections so far, so adding the current ones
+    brings it up to date. A probe is a call that was sent although it was not predicted to fit.
+    """
 
     uncorrected: int
     taken: int
@@ -130,6 +134,10 @@ class ReportedLimit:
     """A limit whose size and remainder the provider reports, modelled as a token bucket.
 
     Other programs may use the same limit, so each response corrects the prediction.
+
+    The bucket fills from empty in `_window_ns`. Its level is stored as `_empty_at_ns`, the time
+    since which it would have been filling, so taking units moves that time forward. After a refusal
+    that it did not predict, it is careful for a while: it keeps a margin, or spaces calls evenly.
     """
 
     def __init__(self, count: Count, now_ns: int) -> None:

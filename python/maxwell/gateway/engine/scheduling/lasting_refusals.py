@@ -1,6 +1,8 @@
 """Tells permanent refusals from rate limits that are worded alike, by how long they last.
 
 A `Doubt` is what else such a refusal may mean: exhausted `credit`, or a `size` that can never fit.
+Each doubt has a streak of refusals, which an accepted call of at least their size ends. A streak
+that reaches `due_ns` is lasting: one call tests it, and if that is refused too, it is confirmed.
 """
 
 from __future__ import annotations

@@ -231,6 +231,7 @@ class ProviderLimit:
             if self.breaker.is_open:
                 self._pause_for(answer, _OVERLOAD, now_ns)
         elif answer.verdict == "rejected" or not self.breaker.was_up(now_ns):
+            # Without a recent success, an `unsent` or `failed` call is no sign of an outage.
             if self.breaker.is_open:
                 self.breaker.close(now_ns)
         else:
@@ -292,6 +293,11 @@ class ProviderLimit:
             pace.correct(-min(sent.units[TOKENS], pace.per_minute))
 
     def _on_limited(self, sent: Sent, answer: Answer, now_ns: int, *, was_predicted: bool) -> None:
+        """Blames a refusal on the first cause that fits.
+
+        The causes are a lasting doubt, the call's own size, a reported limit that is nearly used
+        up, and an unreported one, whose pace is then learned. Misleading headers get a pace too.
+        """
         is_large = (
             answer.dimension != REQUESTS and 2 * sent.units[TOKENS] > 3 * self._largest_tokens
         )
@@ -304,7 +310,7 @@ class ProviderLimit:
             sent.is_own_fault = True
             self._refund_learned(sent)
             return
-        is_new = sent.number > self._sent_before_refusal
+        is_new = sent.number > self._sent_before_refusal  # It was sent after the last refusal.
         # Headers that mislead again so soon do not describe the limit that binds.
         is_soon = was_predicted and 0 < sent.number - self._sent_before_refusal <= _TRUSTED_CALLS
         is_misled = is_soon and self._was_soon
@@ -341,7 +347,7 @@ class ProviderLimit:
         """Returns whether a call may have been refused for its size, which concerns no other."""
         if answer.dimension == REQUESTS:
             return False
-        if not self._largest_tokens:
+        if not self._largest_tokens:  # No call has been accepted yet.
             others = (one.units[TOKENS] for one in self.in_flight if one is not sent)
             return self._refused_calls < 2 or 2 * sent.units[TOKENS] > 3 * max(
                 others, default=1 << 62

@@ -110,6 +110,7 @@ class QueuedCall:
         not_before_ns: the end of its back-off.
         tenure_from_ns: when its conversation got the slot that it has.
         is_overdue: whether it must be answered rather than held.
+        has_won: whether it has its turn, and so waits only for room.
         charged: the turns that it has got, at its provider and at the power cap.
         batch_path: its bidder in `BatchTurns`.
     """

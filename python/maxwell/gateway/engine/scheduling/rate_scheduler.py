@@ -184,7 +184,6 @@ class RateScheduler:
         return [self.status(limit, now_ns) for limit in limits[:_LISTED_MAX]]
 
     def status(self, limit: ModelLimit, now_ns: int) -> RateLimit:
-        """Describes a limit."""
         queue, binding = limit.queue, limit.binding
         return RateLimit(
             provider=limit.provider,

@@ -70,7 +70,7 @@ class StartWindow:
             del self._limits[next(iter(self._limits))]
 
     def starts(self, active: int, now_ns: int) -> int:
-        """Returns how many jobs may start beside `active` others."""
+        """Updates the window, and returns how many jobs may start beside `active` others."""
         elapsed_ns, self.asked_ns = min(NS_PER_S, now_ns - self.asked_ns), now_ns
         self._ended, self._active = self._ended + max(0, self._active - active), active
         # If only other jobs' calls wait, the batch has less than its share.

@@ -44,7 +44,6 @@ class WorkerLoad:
     latest: Load = _IDLE
 
     def record(self, load: Load, now: float) -> None:
-        """Takes in a report."""
         earlier = self.busy_reports if self.at(now) is self.latest else 0
         self.busy_reports = earlier + 1 if load.busy_percent >= BUSY_PERCENT else 0
         self.latest, self.reported_at = load, now
