@@ -1,6 +1,10 @@
 """Reads provider settings from the environment and builds variables that use the gateway.
 
 Every command imports this module at start-up, so it must not import the server.
+
+A provider is routed if it has a key or a custom URL, and is not skipped. `providers` reads the real
+settings for the gateway, `without_replaced` removes them from a job's environment, and `variables`
+adds the gateway's instead. Only a provider that `_needs_real_key` leaves its key with the job.
 """
 
 from __future__ import annotations

@@ -68,7 +68,6 @@ class Refusal(Exception):
 
     @property
     def status(self) -> int:
-        """The HTTP status."""
         return _KINDS[self.kind][0]
 
     @property

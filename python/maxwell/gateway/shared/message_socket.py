@@ -29,7 +29,6 @@ class MessageSocket:
         self._queued_connections = 0
 
     def fileno(self) -> int:
-        """Returns the socket's descriptor."""
         return self._socket.fileno()
 
     @property

@@ -98,7 +98,6 @@ class CacheDiscount(CallDiscount):
         self.is_active &= reserved.bound.covers_markers
 
     def change(self, needs: Needs) -> Needs:
-        """Adds the markers."""
         return replace(needs, markers=self._places)
 
     def on_rejected(self) -> None:

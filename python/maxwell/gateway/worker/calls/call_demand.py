@@ -55,6 +55,7 @@ class DemandEstimate:
     ) -> None:
         self._parsed, self._upstream, self._conversation = parsed, upstream, conversation
         self._facts = upstream.facts(parsed.model)
+        # The bound has a token for each byte of text, and `UNBOUNDED_TOKENS` for each file.
         files, size_bytes = divmod(max(0, parsed.input_tokens - HIDDEN_TOKENS), UNBOUNDED_TOKENS)
         self._size_bytes = size_bytes + files * _FILE_BYTES
         self._scope = scope

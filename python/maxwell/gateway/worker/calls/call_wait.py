@@ -260,12 +260,13 @@ class CallWait:
         self._watcher = asyncio.create_task(self._withdraw_when_due(withdraw))
 
     async def _withdraw_when_due(self, withdraw: Callable[[bool], None]) -> None:
+        """Ends the wait for a rate limit, and at the client's deadline also that for funds."""
         client = self._client
         reserve = _STREAM_RESERVE if self._is_stream else _REPLY_RESERVE
         reserve = min(_RESERVE_MAX, max(reserve, 2 * self._reply_s / client.timeout_s))
         left_s = math.inf if client.is_patient else client.timeout_s * (1 - reserve)
         opens_s = self._started_s + client.opens_after_s(left_s)
-        if math.isfinite(opens_s):
+        if math.isfinite(opens_s):  # Opening its stream will make the client patient.
             left_s = math.inf
         for is_final, wait_s in ((False, min(self._wait_max_s, left_s)), (True, left_s)):
             due_s = self._started_s + wait_s

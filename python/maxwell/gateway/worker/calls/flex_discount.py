@@ -91,7 +91,6 @@ class FlexDiscount(CallDiscount):
         self.is_queued = self.has_failed = False
 
     def change(self, needs: Needs) -> Needs:
-        """Asks for the tier."""
         return replace(needs, is_flex=True)
 
     def deadline_headers(self, client_headers: Mapping[str, str]) -> dict[str, str]:

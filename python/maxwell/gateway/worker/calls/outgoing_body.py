@@ -2,6 +2,10 @@
 
 The main one is the output maximum, `limit`, which keeps a reply within its reservation. A trial has
 a lower one, to leave funds or a rate limit to other calls, and is sent again if its reply is cut.
+
+If the provider rejects the request, `adjust` reads the error and takes back one of the gateway's
+changes: a discount, the request for usage, the tier, the maximum's name, or else its value. Once
+a request is accepted, `accept` saves what has worked in the model's facts, for later calls.
 """
 
 from __future__ import annotations
@@ -44,6 +48,7 @@ _CONTEXT: Final = re.compile(r"context (?:length|window|limit)|tokens per minute
 _TOO_LONG: Final = re.compile(r"context[ _](?:length|window)|(?:prompt|input) is too long")
 _FILTERED: Final = re.compile(r"filter|policy|safety|moderat|flagged|inappropriate|sensitive")
 """Matches verdicts on content, which may have been generated and billed."""
+# Matches the maximum that an error allows, as in "supports at most 16384 completion tokens".
 _HIGHEST: Final = re.compile(
     r"(?:at most |<= |maximum of |model limit of |up to |equal to `?|\[1, )(\d{1,9})\b"
 )
@@ -104,6 +109,7 @@ class OutgoingBody:
         self._facts.sent_max = (self.limit or 0) if is_set else 0
         self._may_ration = may_ration and not upstream.wait_max_s  # Waiting wastes nothing.
         self._is_guess = is_open_ended and terms.output_max is None
+        """Whether neither the request nor the model's data has a maximum."""
         self.is_lowered = self._has_maximum and (
             self._is_guess or (self.limit or 0) < reserved.bound.longest
         )

@@ -9,6 +9,9 @@ A call has one or more attempts, each with its own reservation. `Declined` start
 A reply is therefore withheld from the client while it may yet be replaced. Each attempt is settled
 by the first of these that applies: its reported usage, no charge if the provider has done no work,
 an estimate if the provider has stopped, and otherwise its worst case.
+
+The path is `run`, `_run_attempts`, `_attempt`, `_forward`, and then `_stream` or `_respond`.
+Several `_settle_…` methods may be tried in turn, until one has set `_is_settled`.
 """
 
 from __future__ import annotations
@@ -655,7 +658,9 @@ class PaidCall:
         await client.fail(await self._begin_stream(client))
 
     def _report_answer(self) -> None:
+        """Tells the scheduler of the response now, if it needs that before the settlement."""
         answer, clearance = self._answer, self._wait.clearance
+        # `retried` is empty until the scheduler knows that the provider is up.
         if answer and (clearance.is_contended or not clearance.retried or answer.is_scarce):
             self._answer = None
             self._budget_client.answered(self._reserved.number, answer)

@@ -290,6 +290,7 @@ class Reserver:
         return bound.with_searches(USES_USUAL).amount(min(tokens, longest))
 
     def _first_offers(self, conversation: ConversationCall | None) -> list[_Offer]:
+        """Returns the usual worst case, after an optional offer that needs no added maximum."""
         bound = self._bounds.bound(None)
         offer = _Offer(bound, bound.longest, "immediate")
         whole = self._bounds.unchanged_bound(bound) if self._is_limited else None
@@ -300,7 +301,8 @@ class Reserver:
     async def _later_offers(self, denied: _Offer) -> AsyncIterator[_Offer]:
         """Yields successively tighter cost bounds to try to reserve.
 
-        A denial is recorded only for the last bound.
+        They accept in turn a shorter reply, a counted input, a wait for the account's default tier
+        to become known, and a wait for the markers' funds. Only the last denial is recorded.
         """
         if self._bounds.is_worth_counting:
             offer = self._offer("immediate")

@@ -1,4 +1,8 @@
-"""Moves the bytes of one connection to a provider."""
+"""Moves the bytes of one connection to a provider.
+
+A provider may close an idle connection just as a request is sent on it. Sending a paid call again
+is safe only if it was never read, so `_is_request_lost` asks TCP what the provider has received.
+"""
 
 from __future__ import annotations
 
@@ -179,6 +183,7 @@ class ProviderConnection:
             self._is_answered = True
         if not has_ended:
             return
+        # A reset may still follow, which would show that the request was not read.
         if self._is_reused and not self._is_answered and self._has_tls_closed():
             self.read_with(None)
             self._loop.call_later(_RESET_DELAY_S, self._end)

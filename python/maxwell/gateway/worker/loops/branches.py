@@ -6,6 +6,10 @@ most once, so parallel branches never add to each other's counts, even if their 
 A step is the model's last action and its result, and its `Place` has the hashes of the opening
 message, the position, the action and the result. A request either repeats the previous step in its
 history, or has a `reference` to a response or conversation that the provider stores.
+
+A branch is indexed by the keys of its latest step. They are complemented (`~key`) until the request
+is answered, so that an answered branch is preferred. Among branches with equal requests, the
+`marks` of their replies tell which one the next request has repeated.
 """
 
 from __future__ import annotations
@@ -88,6 +92,7 @@ class RecentSteps:
         is_stale = similar in known
         is_repeat = exact in known or (is_stale and result.is_error)
         failure = exact
+        # The same action may have failed in the same way, but with other IDs in the error.
         if action.exact in known and exact not in known and (masked := failure_hash(result)):
             failure = hash((action.exact, masked))
             is_repeat |= failure in known
@@ -242,7 +247,7 @@ class Branches:
 
 
 def _place_keys(place: Place, name: str) -> list[int]:
-    """Returns the keys of an answered request, the strictest first. Others have their complements.
+    """Returns the keys of an answered request, the strictest first.
 
     Some agents shorten earlier results. Compaction and sliding windows instead move a step.
     """

@@ -1,4 +1,9 @@
-"""Reduces an action or a result to a small value that ignores noise, such as the time of day."""
+"""Reduces an action or a result to a small value that ignores noise, such as the time of day.
+
+Two steps of a loop must hash alike, and two steps of real work must not. So this masks what changes
+by itself, such as times, request IDs and "attempt 3", and keeps what may name a record or show
+progress. A step counter may be either, so it is set aside for `branches.RecentSteps` to judge.
+"""
 
 from __future__ import annotations
 
@@ -60,12 +65,13 @@ _FAILURE: Final = re.compile(
     r"""|timed out|gateway time|bad (?:gateway|request)|too many requests|rate.limit|exceeded"""
     r"""|could not|unable to|cannot"""
 )
-"""Matches lowercase text."""
+"""Matches lowercase text such as `error: …` or `exit code 1`, but not `"error": null`."""
 _FAILURE_EDGE_LENGTH: Final = 384
 _FAILURE_NOISE_MAX: Final = 6
 """A failure with more IDs, or more numbers, lists records."""
 _TOKEN: Final = re.compile(r"[\w-]{6,}", re.ASCII)
 _PLAIN_WORD: Final = re.compile(r"(?![a-f]+\Z)(?:[A-Z]?[a-z_-]+|[A-Z_-]+|\d{1,7})")
+# Matches a labelled ID ("request 17"), progress ("page 3", "40%", "3 of 9"), or any other number.
 _NUMBER: Final = re.compile(
     r"(?P<label>\b(?i:request|call|job|ref|id|error|code) )\d+\b(?![/%]| of )"
     r"|(?P<progress>(?i:progress|done|processed|completed?|remaining|left|offset|position|page)"
@@ -74,6 +80,7 @@ _NUMBER: Final = re.compile(
 )
 _COUNTER_HINTS: Final = ("step", "turn", "iter", "round", "call", "action", "observation")
 _COUNTER_NAME: Final = r"(?:step|turn|iter(?:ation)?|round|call|action|observation)s?"
+# Matches "Step 3/50", "remaining turns: 7" and "you have 7 tool calls left".
 _COUNTER: Final = re.compile(
     rf"\b(?:(?:remaining[ _])?{_COUNTER_NAME}(?:[ _](?:left|remaining|used|count|number))?"
     r"""[ _:=#>"']{1,4}(\d{1,6})\b(?: ?(?:/|of) ?\d+)?"""

@@ -52,7 +52,10 @@ class ObjectAccess:
         self._names: dict[int, str] = {}
         """The IDs so far, by digest. A response that repeats one does not make it the holder's."""
         self._chosen: set[int] = set()
-        """The request's IDs without an owner, which a list of its items may show later."""
+        """The request's IDs without an owner, which a list of its items may show later.
+
+        They are recorded as `NOBODY`'s, or naming an ID and then listing it would prove ownership.
+        """
 
     async def check(self, data: bytes) -> None:
         """Raises `Refusal` unless all that the request would load is known to be the holder's."""

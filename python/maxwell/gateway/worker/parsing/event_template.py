@@ -1,4 +1,8 @@
-"""Derives from a stream event the form of the events that only continue its text."""
+"""Derives from a stream event the form of the events that only continue its text.
+
+A template is fixed literals with gaps between them: `t` for generated text, `p` for other strings
+and `n` for numbers. The native code forwards the events that match it without decoding them.
+"""
 
 from __future__ import annotations
 

@@ -58,7 +58,6 @@ def as_list(value: object) -> list[object]:
 
 
 def is_list(value: object) -> bool:
-    """Returns whether `value` is a JSON array."""
     return isinstance(value, list)
 
 

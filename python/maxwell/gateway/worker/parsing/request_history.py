@@ -2,6 +2,10 @@
 
 Those are forwarded byte for byte. Everything else is encoded again, so that the provider cannot
 read it differently from the gateway.
+
+A message is notable, and so decoded, if it has one of `ApiAdapter.notable_words`. A run is either
+one notable message or a series of others. `_runs` has the index at which each ends, and `_bounds`
+the start and end offset of every message.
 """
 
 from __future__ import annotations

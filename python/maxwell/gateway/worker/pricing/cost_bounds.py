@@ -43,6 +43,8 @@ def _assumed_output_max(terms: ModelRates) -> int:
 
 
 class _Pass(msgspec.Struct):
+    """One model's run over the request. The bound assumes that every pass is billed."""
+
     terms: ModelRates
     input_tokens: int
     output_floor: int

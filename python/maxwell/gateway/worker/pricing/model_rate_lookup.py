@@ -1,4 +1,8 @@
-"""Looks up a model's price and energy: in the user's tariff file first, then in published data."""
+"""Looks up a model's price and energy: in the user's tariff file first, then in published data.
+
+A lookup follows an alias in the tariff file, starts from the published rates, and lays the matching
+entries over them: patterns first, and the requested name last. The fallback price fills any gap.
+"""
 
 from __future__ import annotations
 
@@ -108,7 +112,6 @@ class ModelRates(NamedTuple):
 
     @property
     def energy_source(self) -> str:
-        """The source of the energy estimate."""
         return self.joules.source
 
     def energy_uj(

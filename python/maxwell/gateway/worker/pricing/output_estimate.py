@@ -1,4 +1,8 @@
-"""Bounds what a provider has generated for a call that reports no usage."""
+"""Bounds what a provider has generated for a call that reports no usage.
+
+Text that has arrived counts by its size. Output that may be unseen, such as hidden reasoning or the
+events that the gateway has not read, counts by its duration at the provider's highest speed.
+"""
 
 from __future__ import annotations
 

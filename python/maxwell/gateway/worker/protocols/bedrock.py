@@ -106,15 +106,12 @@ class Converse(ApiAdapter):
             request.context["speed"] = _OPTIMIZED
 
     def limit_fields(self, request: ModelRequest, chat_keys: tuple[str, ...]) -> list[FieldPath]:
-        """Returns `inferenceConfig.maxTokens`."""
         return [("inferenceConfig", _limit_key(as_object(request.body.get("inferenceConfig"))))]
 
     def tier_field(self, request: ModelRequest) -> FieldPath:
-        """Returns `serviceTier.type`."""
         return ("serviceTier", "type")
 
     def count_request(self, request: ModelRequest) -> CountRequest | None:
-        """Builds a `CountTokens` request."""
         body = {key: request.body[key] for key in _COUNT_KEYS if key in request.body}
         return _count_request(request, {"converse": body}, _COUNT_KEYS)
 
@@ -183,7 +180,6 @@ class Invoke(ApiAdapter):
         return [] if api is None else api.limit_fields(request, chat_keys)
 
     def count_request(self, request: ModelRequest) -> CountRequest | None:
-        """Builds a `CountTokens` request."""
         body = base64.b64encode(msgspec.json.encode(request.body)).decode()
         return _count_request(request, {"invokeModel": {"body": body}}, request.body)
 

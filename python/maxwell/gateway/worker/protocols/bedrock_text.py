@@ -43,7 +43,6 @@ class PlainText(ApiAdapter):
         return _stated_limit(request) > 0
 
     def inspect(self, request: ModelRequest) -> None:
-        """Computes a request's token bounds."""
         body = request.body
         request.output_tokens = _stated_limit(request)
         request.choices = max(

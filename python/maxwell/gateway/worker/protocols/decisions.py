@@ -41,7 +41,6 @@ class OpenAIDecisions(ApiAdapter):
             request.output_floor = len(questions) * _QUESTION_TOKENS
 
     def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
-        """Extracts the billed tokens."""
         counts = read_usage("openai", "responses", response)
         if counts is None:
             return None
@@ -56,7 +55,6 @@ class GeminiDecisions(ApiAdapter):
     operation = _OPERATION
 
     def inspect(self, request: ModelRequest) -> None:
-        """Bounds the input."""
         _inspect_own_fields(request)
         request.input_tokens += len(as_object(request.body.get("questions"))) * _QUESTION_TOKENS
         inspect_tools(request, inspect_input(request, request.body.get("input")))

@@ -32,7 +32,6 @@ class Generate(ApiAdapter):
                 add_image(request, image)
 
     def limit_fields(self, request: ModelRequest, chat_keys: tuple[str, ...]) -> list[FieldPath]:
-        """Returns `options.num_predict`."""
         return [("options", "num_predict")]
 
     def read_event(self, state: StreamState, event: Json) -> None:

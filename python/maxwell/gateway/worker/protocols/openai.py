@@ -89,7 +89,6 @@ class Chat(ApiAdapter):
     history_key = "messages"
 
     def inspect(self, request: ModelRequest) -> None:
-        """Computes a request's token bounds."""
         body = request.body
         _inspect_generation(request, body.get("messages"), body.get("tools"))
         if _SEARCH_MODEL.search(request.model):
@@ -259,11 +258,9 @@ class Responses(ApiAdapter):
             add_compaction(request, as_count(entry.get("compact_threshold")))
 
     def limit_fields(self, request: ModelRequest, chat_keys: tuple[str, ...]) -> list[FieldPath]:
-        """Returns `max_output_tokens`."""
         return [("max_output_tokens",)]
 
     def search_fields(self, request: ModelRequest) -> list[FieldPath]:
-        """Returns `max_tool_calls`."""
         return [("max_tool_calls",)]
 
     def count_request(self, request: ModelRequest) -> CountRequest | None:

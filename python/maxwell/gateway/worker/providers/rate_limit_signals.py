@@ -1,4 +1,9 @@
-"""Reads what a provider's headers and errors say about its limits. Any text is accepted."""
+"""Reads what a provider's headers and errors say about its limits. Any text is accepted.
+
+A 429 may mean a busy limit, an overload, exhausted credit or a request that can never fit. The
+patterns tell these apart by the error's lower-case text. If it leaves that open, the call counts as
+`limited` with a `Doubt`, which the engine resolves by how long the refusals last.
+"""
 
 from __future__ import annotations
 
@@ -34,6 +39,7 @@ _NEVER_MS: Final = 86_400_000
 """Azure asks for a wait of a day if a request can never fit."""
 _SKEW_S_MAX: Final = 2
 _MINUTE_MS: Final = 60_000
+# By the header of each limit: its dimension, its period (0 if unnamed) and its four headers.
 _HEADERS: Final = {
     istr(pattern.format(name, "limit")): (
         dimension,

@@ -1,4 +1,9 @@
-"""Decides whether a request repeats a recorded one, and whether that one's reply still applies."""
+"""Decides whether a request repeats a recorded one, and whether that one's reply still applies.
+
+Both are reduced to a `Shape`: the gateway's changes are undone, labels and cache markers dropped,
+directories replaced by the present ones, and volatile text masked. Equal shapes match, but the
+reply is not reused if it quotes a masked word that has since changed.
+"""
 
 from __future__ import annotations
 

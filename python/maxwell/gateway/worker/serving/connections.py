@@ -59,7 +59,6 @@ class DescriptorPool:
 
 
 def connection_of(request: Request) -> Connection:
-    """Returns the connection on which a request arrived."""
     return request.writer
 
 
@@ -103,7 +102,6 @@ class ConnectionGroup:
 
     @property
     def members(self) -> list[Connection]:
-        """The connections."""
         return list(self._members)
 
     def adopt(self, connection: Connection) -> None:
@@ -122,7 +120,6 @@ class ConnectionGroup:
         self._add(connection)
 
     def discard(self, connection: Connection) -> None:
-        """Removes a connection from the group."""
         if connection in self._members:
             del self._members[connection]
             self.pool.idle.pop(connection, None)
@@ -136,7 +133,6 @@ class ConnectionGroup:
             connection.abort()
 
     def stop_listening(self) -> None:
-        """Closes the listener."""
         self._pause()
         if self._listener is not None:
             self._listener.close()

@@ -128,7 +128,6 @@ class ControlChannel:
             self._ended.set_result(None)
 
     def close(self) -> None:
-        """Closes the connection."""
         self._loop.remove_writer(self._socket)
         self._socket.close()
         if self._usage_file is not None:

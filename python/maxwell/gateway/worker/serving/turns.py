@@ -30,6 +30,8 @@ class Turns:
 
     After a request has started, the next waits for one iteration of the event loop per unit. The
     calls in progress, which need many iterations, therefore do not wait for a backlog.
+    `_rest` counts those iterations. Requests start in the order of `Share.finish`: the units that
+    their job has asked for, counted from `_virtual_time` so that an idle job saves none up.
 
     Args:
         idle_count: changes when the loop has had nothing to run, which makes that wait needless.
