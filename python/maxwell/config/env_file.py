@@ -2,6 +2,9 @@
 
 python-dotenv's own parser is not used: it takes quadratic time on some input, does not bound
 interpolation, and rejects or misreads Compose's forms. The tests compare the two parsers.
+
+`read_env_file` is strict, and matches one `_STATEMENT`, such as `export A="b" # c`, at a time.
+`find_assignments` is lenient, so its `_ASSIGNMENT` also finds `# A=b`, `set A=b` and `$env:A=b`.
 """
 
 from __future__ import annotations
@@ -55,6 +58,7 @@ _CONTINUED_EXPORT: Final = re.compile(
     rf"{_EXPORT.pattern}{_UNQUOTED}(?:(?<=\s\\)|(?<=\\)\r?\n{_SPACE}++[^\s#])"
 )
 """A final backslash that is not part of a value such as a Windows directory."""
+# Splits a value into `${NAME}`, the start of `${NAME:-…}`, `$NAME`, escapes and other text.
 _TOKEN: Final = re.compile(
     r"\$\{(?P<braced>[\w.]++)(?:\}|(?P<operator>:?[-+?]))|\$(?P<bare>\w++)|\$\$|\\.|[^$\\}]++|.",
     re.DOTALL,

@@ -122,6 +122,7 @@ def check_judge_values(script: str, values: Mapping[str, str]) -> None:
 @lru_cache(maxsize=8)
 def _exposed_in_judge(script: str) -> list[Place]:
     def is_meant_as_code(place: Place) -> bool:
+        """Accepts a value outside the code's strings. In a shell's code, it must start a line."""
         if place.code is None or place.code.quote or place.quoting in {"<<'", "$'"}:
             return False
         return not (place.code.is_shell and place.words[-1].rpartition("\n")[2])

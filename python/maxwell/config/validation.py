@@ -150,7 +150,7 @@ class FleetValidator:
             )
 
     def _check_pausing(self) -> None:
-        """Rejects `pause` if the process could never run, or never continue, and a run's judge."""
+        """Rejects a `pause` that nothing could resume or fund, and a judge without a node."""
         for process in self._fleet.processes:
             if self._use == "run" and process.judge:
                 text, hint = "judge: requires a node", "use `maxwell submit` or `run --tasks`"

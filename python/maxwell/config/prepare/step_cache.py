@@ -24,7 +24,6 @@ class PrepareError(ModuleError):
 
 
 def log_progress(step: str, message: str) -> None:
-    """Prints one progress line."""
     sys.stderr.write(f"prepare {step:8} {message}\n")
     sys.stderr.flush()
 
