@@ -366,7 +366,6 @@ def _report_resource_error(error: Exception, settings: Settings) -> int | None:
 
 
 def _cwd_exists() -> bool:
-    """Returns whether the working directory still exists."""
     try:
         os.getcwd()
     except FileNotFoundError:

@@ -165,6 +165,7 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
         return EXIT_PIPE
     if interruption.interrupted:
         return EXIT_INTERRUPTED
+    # In a fleet file, only the batches decide the exit code.
     deciding = [exited for exited in results if exited.batch or not is_fleet]
     return max((report_exit_code(node, exited, settings) for exited in deciding), default=0)
 

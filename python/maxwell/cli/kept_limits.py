@@ -20,7 +20,7 @@ _LIMITS: Final = {
     "energy-limit.json": {"power": "power_mw", "budget": "budget_uj"},
     "model-power-limit.json": {"model_power": "model_power_mw"},
 }
-"""The options that replace each other, with their fields, by the file that keeps them."""
+"""Each file's options and their fields. Giving one option of a file replaces all of its values."""
 
 
 def with_kept_limits(node: NodeConfig, state: Path, given: Collection[str]) -> NodeConfig:

@@ -117,6 +117,7 @@ def command(
         codes.append(_resume_batch(client, status, starter, may_submit=not is_shared))
         return client.process(name).info() if json else status
 
+    # A finished run with nothing left to do is reported without starting its private node.
     may_be_idle = node is None and image_cache_max is None and len(names) == 1
     if run is not None and may_be_idle and (idle := starter.finish_if_idle(run, names[0])):
         status, code = idle
@@ -124,7 +125,7 @@ def command(
             print_names([status], json=True)
         return code
     saved = None if run is None else batch_run(run, node, settings)
-    is_shared = saved is not None and saved.is_running()
+    is_shared = saved is not None and saved.is_running()  # Another command is running its node.
     if saved is None or is_shared:
         reject_image_cache_max(image_cache_max)
     if saved is None:
@@ -143,7 +144,11 @@ def command(
 def _resume_batch(
     client: SyncNode, status: Process, starter: RunStarter, *, may_submit: bool
 ) -> int:
-    """Returns the exit code. Another command's private node takes no submission, as it stops."""
+    """Unpauses a batch, or submits its next run if it has ended. Returns the exit code.
+
+    Without its grant, a grant's batch can only be unpaused. `may_submit` is False for another
+    command's private node, which stops when its batch ends.
+    """
     from maxwell.client import requests
     from maxwell.client.next_run import lacks_grant
     from maxwell.errors import NodeError

@@ -87,6 +87,7 @@ def command(
         name = batch_name(run, node)
     waits = wait or run is not None
     starter = RunStarter("retry", options | {"task": task or None}, settings, wait=waits)
+    # A finished run with nothing left to do is reported without starting its private node.
     may_be_idle = node is None and image_cache_max is None
     if run is not None and may_be_idle and (idle := starter.finish_if_idle(run, name)):
         if json:

@@ -305,7 +305,7 @@ def command(
             cluster["may_mount"] = enable_overlays(
                 state_dir.path / JOBS_DIR, SYSTEM_CLOCK.boot_id()
             )
-        if not cancel_batches:  # The owner of a private node states its limits each time.
+        if not cancel_batches:  # That flag marks a private node, whose owner always gives limits.
             limits = {"power": power, "budget": budget, "model_power": model_power}
             given = [option for option, value in limits.items() if value is not None]
             fleet = replace(fleet, node=with_kept_limits(fleet.node, state_dir.path, given))

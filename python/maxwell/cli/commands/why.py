@@ -121,6 +121,7 @@ def command(
     from maxwell.views.report import Report
     from maxwell.views.saved_calls import read_calls
 
+    # Otherwise it is in a stopped node's records, a race, an unfinished run or a finished one.
     dollars = None
     records = None if run is None or RunDirectory(run).race.is_file() else find_records(run)
     if records is not None:

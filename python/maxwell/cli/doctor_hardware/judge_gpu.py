@@ -1,4 +1,4 @@
-"""Judges each recorded card's counter, and the bills of the jobs that ran on it."""
+"""Judges each recorded card's counter, and the bills of its jobs. `trace` explains the phases."""
 
 from __future__ import annotations
 
@@ -80,7 +80,8 @@ class _CardTrace:
         samples, idle_mw = self._phase(phase), self._power_mw("idle")
         if held := [index for index, sample in enumerate(samples) if sample.processes]:
             samples = samples[: held[-1] + 1 + LAG_POLLS]
-            # CUDA wakes the card before its process is listed.
+            # The card may have rested lower before the job than in the idle phase. CUDA wakes it
+            # before its process is listed, so only the first half of that time counts.
             if (quiet := held[0] // 2) > 2 * LAG_POLLS:
                 before_mw = _mean_mw(samples[0], samples[quiet])
                 if 4 * before_mw < 3 * idle_mw:  # More than a missed counter update explains.

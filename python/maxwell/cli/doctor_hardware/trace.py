@@ -34,6 +34,10 @@ CpuPhase = Literal["idle", "one thread", "all threads", "cooling"]
 GpuPhase = Literal[
     "idle", "context", "load", "frozen", "waiting", "heavy", "light", "confined", "budget"
 ]
+"""The first four measure a card with no process, an idle CUDA context, a load, and that load
+stopped. `waiting` is not judged. The others are billed jobs: at duty cycles of 75 % and 25 %, in a
+sandbox, and one that runs until its budget stops it.
+"""
 
 
 class Header(msgspec.Struct, frozen=True):

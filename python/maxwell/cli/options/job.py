@@ -210,7 +210,7 @@ def given_flags(context: click.Context, names: Collection[str]) -> list[str]:
         if parameter.name not in names:
             continue
         value = context.params[parameter.name]
-        if value is False:
+        if value is False:  # Only a switch with a `--no-…` form has a flag for this.
             flags += parameter.secondary_opts
         elif value not in (None, ()):
             flags.append("ARGS" if parameter.name == "args" else parameter.opts[0])

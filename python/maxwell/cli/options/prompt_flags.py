@@ -60,7 +60,6 @@ class PromptFlags:
 
     @property
     def has_prompt(self) -> bool:
-        """Whether a prompt was given."""
         return self.prompt is not None or self.prompt_file is not None
 
     @property

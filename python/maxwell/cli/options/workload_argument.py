@@ -40,6 +40,7 @@ class TargetCommand(Command):
         try:
             return super().parse_args(ctx, list(args))
         except click.NoSuchOption as error:
+            # After a program's name, the option is probably that program's, and `--` is missing.
             before = args[: args.index(error.option_name)] if error.option_name in args else []
             first = next((at for at, word in enumerate(before) if _is_program(word)), None)
             of_submit = _submit_option(ctx, error.option_name)
@@ -134,7 +135,7 @@ def is_command_target(context: click.Context, target: str, args: Sequence[str]) 
     Raises:
         HintedUsage: An executable was given without a preceding `--`.
     """
-    if context.meta.get(_DASHES) != 1 + len(args):
+    if context.meta.get(_DASHES) != 1 + len(args):  # The target does not follow `--`.
         if _is_program(target):
             raise _missing_dashes_error(context, (target, *args))
         return False

@@ -94,8 +94,8 @@ def print_bill(
 ) -> None:
     """Prints the bill of an exited process, and its warnings.
 
-    The bill repeats a single job's start-up warnings, because its output may have buried them. It
-    omits the rest of `announced`, and those that `LiveWarnings.printed` has in `live`.
+    `announced` has the warnings printed at submission, which are repeated only for a single job,
+    because its output may have buried them. Those in `live`, printed as it ran, are not repeated.
     """
     if not settings.quiet:
         for line in ending_lines(node, process, settings):

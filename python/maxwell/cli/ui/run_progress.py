@@ -243,7 +243,6 @@ def observer_for(settings: Settings, title: str) -> Observer:
 
 
 def compiling(module: Compiling) -> str:
-    """Formats the progress message for a compilation."""
     cache_note = "" if module.cache is None else f", cached in {module.cache}"
     return f"compiling {module.file} ({module.number} of {module.total}{cache_note})"
 

@@ -45,7 +45,6 @@ class SortOrder(NamedTuple):
     field: str
     """Process attribute to sort by. None sorts as the largest value."""
     descending: bool = True
-    """Whether to sort in descending order."""
 
 
 ORDERS: Final = (
@@ -128,7 +127,6 @@ class TopView:
         return False
 
     def move(self, rows: int) -> None:
-        """Moves the selection by `rows`."""
         self._select(self._row() + rows)
 
     def draw(self, *, width: int, height: int, footer: str) -> RenderableType:

@@ -91,7 +91,6 @@ def statement_text(proof: TransformerProof, *, has_text: bool) -> str:
 
 
 def count_tokens(count: int) -> str:
-    """Formats a number of tokens."""
     return format_count(count, "token")
 
 
