@@ -85,7 +85,7 @@ def bytes_until_group_kill(host: HostPaths | None = None) -> int | None:
 def _group_kill_cgroups(host: HostPaths) -> list[Path]:
     """Returns the innermost cgroup that is killed as a whole, and its ancestors.
 
-    A limit further in has only one process killed.
+    The cgroups further in are left out, because their limits kill only one process.
     """
     return list(
         dropwhile(

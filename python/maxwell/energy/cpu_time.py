@@ -154,7 +154,6 @@ class CpuMeter:
         return last
 
     def __call__(self) -> CpuTimes:
-        """Returns CPU time since construction."""
         running_ns = 0 if self._running_helper_ns is None else self._running_helper_ns()
         children = self._children_ns() - self._children_start_ns - self._removed_ns + running_ns
         children += self._overhead_ns()

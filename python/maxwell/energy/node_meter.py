@@ -98,7 +98,7 @@ class NodeMeter:
         self._idle_since_ns = 0
         self._idle_past_pj = 0
         self._learns_idle = learns_idle
-        self._window = (0, 0, 0, 0)
+        self._window = (0, 0, 0, 0)  # The totals at the start of `_learn_idle`'s window.
         self._clock_ns = clock_ns
         self._cpu_ns = cpu_ns
         self._host = HostPaths() if host is None else host

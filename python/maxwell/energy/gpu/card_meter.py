@@ -102,7 +102,11 @@ class CardMeter:
         self.reading = replace(self.reading, gaps=self.reading.gaps + 1, last_gap=gap)
 
     def _advance(self, sample: Sample) -> int:
-        """Returns the energy to add to the total."""
+        """Follows the counter to a new sample, and returns the energy to add to the total.
+
+        While the counter is missing or has stood still for `_FROZEN_NS`, integrated power is added
+        instead, and then deducted from the counter's next step.
+        """
         unchanged_ns = sample.at_ns - self._changed_ns
         used_uj = self._pending_uj - self._advanced_uj
         if sample.counter_uj is None or sample.counter_uj == self._counter_uj:

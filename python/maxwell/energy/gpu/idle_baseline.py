@@ -1,4 +1,9 @@
-"""Measures a card's idle power."""
+"""Measures a card's idle power, as the median of the last few samples once they are steady.
+
+The first level must also wait until the card has cooled after any load. If the card is busy with
+another process, the baseline is 0 and `provisional` until it is quiet. If the power never settles,
+the lowest recent sample serves. `shared` says that a process was on the card meanwhile.
+"""
 
 from __future__ import annotations
 

@@ -192,7 +192,11 @@ class GpuMonitor:
             backoff_ns = min(max(2 * backoff_ns, self._hung_ns), _MAX_BACKOFF_NS)
 
     def _follow(self, worker: WorkerProcess, backoff_ns: int) -> None:
-        """Handles a worker's messages until it should be replaced."""
+        """Handles a worker's messages until it should be replaced.
+
+        That is when it is late in listing or describing the cards, a watched card is silent, or
+        one is lost. It stays at least `backoff_ns`, and while too many killed workers still hang.
+        """
         age_ns, checked_ns, deadline_ns = 0, time.monotonic_ns(), _START_NS
         undescribed: set[int] | None = None  # The cards that lack a `Card`, once they are listed.
         while not self._closed:

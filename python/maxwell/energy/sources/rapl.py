@@ -63,7 +63,7 @@ class _Counter:
     def __init__(self, zone: Zone, now_ns: int) -> None:
         self.zone = zone
         self.scope = zone.domain if zone.kind == "psys" else _PACKAGES
-        self.owner = zone.domain.partition("/")[0]
+        self.owner = zone.domain.partition("/")[0]  # A DRAM zone's package, or else itself.
         self.last: Sample | None = None
         self.changed_ns = self._opened_ns = now_ns
         self.gap: str | None = None
@@ -138,7 +138,9 @@ class RaplSource:
         self._packages = [c for c in self._counters if c.zone.kind == "package"]
         self._duplicates: set[str] = set()
         self._reported_uj = 0
+        """The part of the current window's energy that `read` has already returned."""
         self._scope: str | None = None
+        """The scope that last supplied energy; None at the start and after a gap."""
         self._find_duplicates(late_ns)
 
     @property
