@@ -33,6 +33,7 @@ OPTIONS: Final = (*_FOLDER_OPTIONS, *_WORD_OPTIONS, "judge_only")
 _PASSWORD: Final = re.compile(
     r"://[^/\s:]*:([^/\s]+)@|(?i:password|accountkey|accesskey)=([^\s;&]+)"
 )
+"""Captures the secret in `scheme://user:secret@host`, or in `Password=secret;`."""
 _KEY_LINE: Final = re.compile(r"^[A-Za-z0-9+/=]{40,}$", re.MULTILINE)
 _CREDENTIAL_NAME: Final = re.compile(r"(?i)(?:pass(?:word|wd|phrase)?|pwd|secret|token|api_?key)$")
 _PLACEHOLDER: Final = re.compile(

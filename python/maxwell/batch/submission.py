@@ -236,6 +236,7 @@ def cluster_job_of(template: BatchTemplate) -> str:
 def _is_secret(
     name: str, value: str, body: Submission, tasks: TaskTemplate | None, servers: frozenset[str]
 ) -> bool:
+    """A variable with a placeholder, such as `SORT_KEY={column}`, is no secret by name alone."""
     if name in body.withheld_env:
         return True
     if body.is_retry:  # Only the engine has the columns.

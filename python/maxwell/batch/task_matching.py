@@ -227,7 +227,7 @@ def chosen_by_other_id(
     wanted: Sequence[str],
     has_succeeded: Callable[[int], bool],
 ) -> frozenset[int]:
-    """Like `chosen_variants`, for a list with an `other_id`, over which positions take priority."""
+    """Like `chosen_variants`, for a column such as `task_id`. A valid index wins over an ID."""
     position = tasks.columns.index(tasks.other_id)
     prefix = f"{tasks.other_id}="
     by_id: defaultdict[str, set[int]] = defaultdict(set)

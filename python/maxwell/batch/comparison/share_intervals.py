@@ -34,7 +34,7 @@ class Sample(NamedTuple):
 
 
 def sample_of(values: Sequence[float], repetitions: float) -> Sample:
-    """Summarises one value for each task. Repetitions that always agree add nothing.
+    """Summarises one value for each task. Repetitions that always agree do not add to the size.
 
     >>> sample_of([1.0, 0.0, 1.0, 0.0], repetitions=5).size
     4.0

@@ -36,7 +36,7 @@ class TaskQueue(Protocol):
         ...
 
     def add_waiting(self, index: int, result: TaskResult) -> None:
-        """Queues a task up to the cursor's `last_index`. The later ones are queued anyway."""
+        """Queues a task whose turn has passed. Those after `last_index` are queued implicitly."""
         ...
 
     def add_running(self, index: int, result: TaskResult) -> None:
@@ -176,7 +176,7 @@ class Agenda:
         return index
 
     def set_aside(self, index: int) -> None:
-        """Keeps no more of the total for an active task, as if its job ran only a judge."""
+        """Stops reserving part of the total for an active task, by counting it as a judge."""
         if index not in self._running_judges:
             self._running_judges.add(index)
             self._attempts.finish(index)

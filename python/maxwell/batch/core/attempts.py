@@ -99,7 +99,7 @@ def _after_attempt(
 
 
 def _work_of(template: BatchTemplate, exited: Process, attempt: TaskAttempt) -> AttemptWork | None:
-    """Returns None if the command has left nothing that any judge could score."""
+    """Describes a job's work, or returns None if it has left nothing that any judge could score."""
     if exited.outcome is None or exited.cause == "results_missing":
         return None
     if is_spoiled(template.config, exited):

@@ -251,7 +251,7 @@ class Batch:
         self._conclude()
 
     def add_process(self, index: int, exited: Process) -> None:
-        """Adds the credits and bits of a process. Unlike costs, a job's status omits restarts'."""
+        """Adds the credits and bits of one process. A job's status lacks those of its restarts."""
         self.cursor.add_process(exited)
         if exited.bits_q32 and self.results.is_recorded():
             before = self.result(index)
@@ -330,6 +330,7 @@ class Batch:
         return result
 
     def _queued_if_possible(self, index: int, result: TaskResult, queued: TaskResult) -> TaskResult:
+        """Returns `queued`, or else `result`, which stays unscored if it misses a step."""
         if queued.outcome != "queued" or self._may_requeue(index):
             return queued
         if result.score == "unsolved":
@@ -381,7 +382,7 @@ class Batch:
             self.cursor.cancel(cancellation, is_total=is_total)
 
     def _conclude(self) -> bool:
-        """Ends the checks and the pick if they are over. Returns whether any was."""
+        """Ends the checks and the pick if they are over. Returns whether to store the batch."""
         has_checked = self._crashes.conclude(is_idle=self._is_idle())
         has_checked |= self._conclude_new_judge_check()
         return self._conclude_pick() or has_checked
@@ -405,6 +406,7 @@ class Batch:
     # Checks of the judge.
 
     def _check_judge(self, attempt: TaskAttempt, exited: Process | None) -> None:
+        """Records what a job shows about the judge: that it works, or keeps failing alike."""
         cursor = self.cursor
         # A judge that finds no work has not shown that it can judge any.
         judging = None if exited is None or exited.error_kind == "work" else exited.judging

@@ -99,7 +99,7 @@ def _change_totals(cursor: BatchCursor, change: dict[str, int]) -> None:
 
 
 def _lowered_curve(curve: tuple[CurvePoint, ...], change: dict[str, int]) -> tuple[CurvePoint, ...]:
-    """Points do not name their attempts, so the change begins at the first rise that covers it."""
+    """Lowers the curve from the first rise that covers a refund, since points name no attempt."""
     points = list(curve)
     cost_before = 0
     for position, point in enumerate(curve):

@@ -83,6 +83,7 @@ class CostSamples:
         if (running := self.running) <= 1:
             return False
         second_oldest = next(islice(self._running.values(), 1, None))
+        # Leaves out the tasks that started after `second_oldest`, and have already ended.
         samples = ended - (self._starts + 1 - second_oldest - (running - 1))
         if samples < _SAMPLES_MIN or running >= _JOBS_PER_SQUARED_SAMPLE * samples**2:
             return False

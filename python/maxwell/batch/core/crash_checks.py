@@ -76,7 +76,8 @@ class CrashCheck(msgspec.Struct, frozen=True, omit_defaults=True):
     ) -> CrashCheck:
         """Adds a result, given the task's previous one from the same command or judge.
 
-        `is_unproven` is true for a judge that has never given a verdict.
+        `is_unproven` is true for a judge that has never given a verdict. Unless `may_stop`, the
+        count stays below `CRASHES_MAX`. `WORKS` ends the check, and so releases its verdicts.
         """
         if self.works or crash is None:
             return WORKS

@@ -76,7 +76,7 @@ class CrashStops:
         return result
 
     def _add(self, key: int, index: int, crash: Crash | None, earlier: TaskAttempt | None) -> bool:
-        """Returns whether the verdict must be withheld."""
+        """Notes a result for `conclude`, and returns whether its verdict must be withheld."""
         check = self._checks.get(key, UNTRIED)
         if not check.works:
             check = self._changes[key] = check.after(
@@ -88,7 +88,7 @@ class CrashStops:
         return key == JUDGE and not self._batch.cursor.has_judge_finished
 
     def _may_stop(self, index: int) -> bool:
-        """The rows of the first task cannot show that an error recurs on others, if any exist."""
+        """Returns False for the rows of the first of several tasks, which may be to blame."""
         cursor, rows = self._batch.cursor, len(self._variants)
         return (
             cursor.turn_of(index) > rows or (cursor.tasks_max or self._batch.config.count) <= rows

@@ -1,7 +1,9 @@
 """The counts and totals of a batch, whose size does not depend on the number of queued tasks.
 
 A *run* lasts from a submission, `resume` or `retry` until the batch ends. It starts its tasks in
-the order of their *turns*, and a *pilot* stops after `tasks_max` of them.
+the order of their *turns*, and a *pilot* stops after `tasks_max` of them. A task up to `last_index`
+is `active`, or counts as `succeeded`, `failed`, `requeued` or `omitted`. Later ones are queued
+implicitly. A `cancellation` covers all queued tasks without changing their results; see `current`.
 """
 
 from __future__ import annotations
@@ -116,7 +118,7 @@ class BatchCursor(msgspec.Struct):
     new_judge_check: NewJudgeCheck | None = None
     """Until it is over, only judges run."""
     is_judge_suspect: bool = False
-    """Whether one of these checks has stopped the batch."""
+    """Whether `crash_checks` or `new_judge_check` has stopped the batch because of its judge."""
     has_judge_finished: bool | None = None
     """Whether its present judge has given any verdict. None if an earlier release wrote this."""
     has_follow_ups: bool = False

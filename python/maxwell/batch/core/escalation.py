@@ -170,6 +170,7 @@ class StepQueues:
         def price(used: int, last: int, used_before: int) -> int:
             if used_before:
                 used = (used + used * last * before.attempts // used_before) // 2
+            # The mean cost, divided by the smoothed share solved: (solved + 1) / (judged + 2).
             return used * (judged + 2) // (judged * (own.solved + 1))
 
         return (

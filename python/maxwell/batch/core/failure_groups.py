@@ -28,6 +28,7 @@ SHOWN_MAX: Final = 6
 NAMES_MAX: Final = 5
 _TEXT_LENGTH_MAX: Final = 300
 _VALUE: Final = re.compile(r"""(?<!\w)(?:'[^']*'|"[^"]*")|\[[^][]*\]|-?\b\w*\d[\w.]*""")
+"""A quoted text, a list or a word with a digit, such as `'key'`, `[1, 2]` or `0x7f`."""
 _SELF_EXPLAINING: Final = frozenset({
     "timeout", "loop", "spend_max", "energy_max", "budget_exhausted", "memory_max", "host_memory",
     "processes_max", "kill_requested", "node_lost", "node_shutdown", "results_missing",

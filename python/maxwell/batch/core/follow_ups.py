@@ -1,4 +1,16 @@
-"""Queues a task's next job without a `resume`: a bounded repeat, a judge or the next step."""
+"""Queues a task's next job without a `resume`: a bounded repeat, a judge or the next step.
+
+After a verdict, a task goes on only if it has another attempt to judge, or another step of
+`--escalate`. A job that ends without a verdict may run again, up to a bound for each reason:
+
+- `repeats`: it exited with "not scored", lost its output or its judge, or was held up, as by a
+  pause or a crowded machine. An attempt's judge gets its own repeats.
+- `memory_kills`: the host ran out of memory.
+- `node_faults`: the node of an escalation's attempt was lost, or may have made it fail.
+
+A judge that reaches one of its limits gets one more run (`judge_limits`). The count
+`follow_ups` is no bound, and only keeps the IDs of a task's jobs distinct.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +57,7 @@ def followed_up(
     judged = before.judged_next  # The earlier attempt that the job was only to judge, if any.
     waiting = result.judged_next  # The attempt that still awaits a judge, if any.
     if judged is not None and (waiting is None or waiting.number != judged.number):
-        return after_verdict(config, result)
+        return after_verdict(config, result)  # That attempt was judged, or given up.
     if exited is None or result.outcome == "succeeded":
         return result
     if reached_limit_of(exited) and needs_second_run(waiting):  # The judge has met a limit.
@@ -109,7 +121,7 @@ def runs_alone(result: TaskResult) -> bool:
 def _is_left_to_batch(
     config: JobRequest, result: TaskResult, exited: Process, *, blames_node: bool
 ) -> bool:
-    """Returns whether the job was interrupted in a way that its batch must repeat."""
+    """Returns whether the exit policy leaves the repeat of an interrupted job to its batch."""
     facts = ExitFacts(
         exited.outcome,
         exited.cause,
@@ -141,14 +153,15 @@ def _after_memory_kill(result: TaskResult) -> TaskResult:
 
 
 def _after_node_fault(config: JobRequest, result: TaskResult, exited: Process) -> TaskResult:
+    """Withdraws a failure that may be the node's fault, and repeats the attempt on its step."""
     last = result.history[-1]
     if last.verdict == "unsolved":
         last = replace(as_interrupted(last), work=None, is_discarded=was_answered(exited))
         result = with_attempt(result, last)
     result = replace(result, node_faults=result.node_faults + 1)
     interruptions = result.node_faults
-    if config.restart == "never":
-        interruptions += exited.attempts.failures  # See `JobFacts.is_restart_implied`.
+    if config.restart == "never":  # Its restarts were interruptions too (`is_restart_implied`).
+        interruptions += exited.attempts.failures
     if interruptions < INTERRUPTIONS_MAX:
         return replace(result, outcome="queued")
     return result

@@ -76,6 +76,7 @@ class IndexQueue:
         return f"a task costs about {cost}, including failed attempts"
 
     def has_room(self, config: ProcessConfig, spending: Spending) -> bool:
+        """Starts a task if the samples allow it, or else by the more cautious rules of `total`."""
         if (limit := config.total_spend_max_microusd) is None:
             return True
         left, running = spending.left_microusd(limit), self._samples.running

@@ -57,6 +57,7 @@ def avoided_nodes(tallies: dict[str, NodeTally]) -> dict[str, int]:
     early = sum(tally.early for tally in working.values())
 
     def is_avoided(tally: NodeTally, own: NodeTally) -> bool:
+        """`own` is the node's part of the sums above, which its comparison leaves out."""
         if tally.ended_since >> tally.failed_in_row >= _PROBE_JOBS:
             return False
         jobs = ended - own.ended

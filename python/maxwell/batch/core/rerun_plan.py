@@ -262,6 +262,7 @@ class NextRun:
         return any(attempt and attempt.work and attempt.work.replaced for attempt in waiting)
 
     def _plan_extent(self, ended: BatchCursor, vary: Vary) -> None:
+        """Sets the last turn to start: that of a pilot, or for chosen tasks the last so far."""
         cursor, request, count = self._cursor, self._request, self._config.count
         started = original_task(vary, cursor.last_index)
         tasks_max = request.tasks_max
@@ -300,6 +301,7 @@ class NextRun:
             cursor.change_steps(old, new)
 
     def _next_result(self, index: int, result: TaskResult) -> TaskResult:
+        """Queues a task if it is chosen, or else needs the new judge, or else is `continued`."""
         request = self._request
         if self._has_new_judge and result.judged_next is not None:
             result = replace(result, history=tuple(map(for_new_judge, result.history)))

@@ -54,7 +54,7 @@ def _is_judge_broken(cursor: BatchCursor, result: TaskResult) -> bool:
     if result.exit_code == NOT_SCORED or is_withheld:
         return False
     has_accepted_any = cursor.succeeded != cursor.earlier_successes
-    if result.exit_code in SHELL_FAILURES and not has_accepted_any:
+    if result.exit_code in SHELL_FAILURES and not has_accepted_any:  # The shell cannot run it.
         return True
     failures = cursor.failures.get("judge_failed", cursor.failed)
     return min(failures, cursor.failures_in_row) >= _JUDGE_FAILURES_MAX

@@ -169,7 +169,7 @@ def _blocked(bill: ModelBill) -> Failure:
 
 
 def obstacle_of(config: ProcessConfig, exited: Process) -> Obstacle:
-    """Returns an empty string if the job's cause says all that is known."""
+    """Names what a user must remedy, such as a limit; empty if the job's cause says all."""
     if exited.has_conflicts:
         return "conflict"
     if total(exited.models).unrecorded:

@@ -1,7 +1,8 @@
 """Gives an attempt its directory. It may have to rename another run's directory aside.
 
 That applies if it `is_per_attempt`, and so must have no other run's files. A directory's *record*
-names its last user. Jobs share the record's lock, and a rename needs it exclusively.
+names its last user. Jobs share the record's lock, and a rename needs it exclusively. Only a
+directory that `is_created`, and so has none of the user's files, is ever renamed.
 
 A kill between any two steps is harmless: a directory's new record is written before it is renamed,
 and a directory that was created but not yet recorded is empty, so the next claim adopts it.

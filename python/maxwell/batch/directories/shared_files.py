@@ -134,6 +134,7 @@ def check_no_earlier_work(job: ProcessConfig, tasks: TaskTemplate) -> None:
 
 
 def _template_files(job: ProcessConfig, tasks: TaskTemplate) -> Ownership:
+    """Returns the paths that any task names, with `{column}` in place of each of its values."""
     env = tasks.environment(dict(job.env), [f"{{{column}}}" for column in tasks.columns])
     return Ownership(replace(job, env=tuple(env.items())))
 

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from maxwell.batch.functions.own_modules import SavedModule
 
 _SETTINGS_MODULE: Final = re.compile(r"(\w+)\.(\w+\.)*_?(config|constants|defaults|settings)")
+"""Matches names such as `library.config` or `library.core._settings`."""
 _ROUTE: Final = re.compile(r"(\w+_)?(api_base|api_key|base_url)|azure_endpoint")
 """The variables of libraries that would lead their calls past the gateway."""
 _CONTAINERS: Final = ("builtins.dict", "builtins.list", "builtins.set")
@@ -169,6 +170,7 @@ class ModuleChanges:
         return path[0][1] not in self._modules
 
     def _add(self, difference: _Difference) -> None:
+        """Records the `Change` for a difference, unless a job would arrive at the value itself."""
         path, fresh, current = difference
         if current is None:
             self.changes.append(Change(path, "delete", None))
@@ -203,7 +205,7 @@ class ModuleChanges:
             self.changes.append(Change(path, "set", value))
 
     def _is_edited(self, value: object, fresh: State, current: State) -> bool:
-        """Refuses a function whose file has other code, unless a loader has rewritten it."""
+        """Returns True if a loader has rewritten a function, and raises if its file was edited."""
         name, _, code = current.text.partition(" ")
         if not isinstance(value, FunctionType) or current.parts is None or "<" in name:
             return False

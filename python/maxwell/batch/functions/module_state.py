@@ -2,6 +2,8 @@
 
 A *path* leads to a value. Its first step names a module. Each further step is a `variable` in a
 `__dict__`, an `item`, another `attribute`, or an attribute that is `fixed` and cannot be assigned.
+A value is described either as one text (`_whole`), or by its parts (`_split`), so that a job need
+replace only those that differ.
 """
 
 # ruff: noqa: ANN401 - the values are the user's
@@ -101,7 +103,7 @@ class ModuleStates:
         return State(name, text, self._parts(path, parts))
 
     def _whole(self, path: Path, value: Any) -> str | None:
-        """Describes a value whose parts are not compared separately."""
+        """Describes a value as one text, or returns None if its parts are compared separately."""
         if type(value) in _SCALARS or _is(value, PurePath | Enum):
             return hex(value) if type(value) is int else repr(value)
         if _is(value, ModuleType):
@@ -123,7 +125,7 @@ class ModuleStates:
         return _digest(value) if self._is_opaque(value) else None
 
     def _routine(self, path: Path, value: Any) -> str | None:
-        """Names a function or a class, unless it is the user's and is defined at `path`."""
+        """Names a function or a class. Returns None where the user's own one is defined."""
         module, name = (getattr(value, key, None) for key in ("__module__", "__qualname__"))
         holder = getattr(value, "__self__", None)
         if _is(value, FunctionType) and value.__globals__.get("__name__") in self._own:

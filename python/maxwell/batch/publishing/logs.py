@@ -1,4 +1,8 @@
-"""Rewrites the output, the calls and the transcript of a process for a shared copy."""
+"""Rewrites the output, the calls and the transcript of a process for a shared copy.
+
+A log is a list of *frames*, each a stream and its bytes. A `NOTE` is Maxwell's own, and stands for
+missing output. While a log is masked, `(STDOUT, b"")` takes the place of a deleted frame.
+"""
 
 from __future__ import annotations
 
@@ -106,7 +110,7 @@ def published_transcript(publication: Publication, frames: Iterable[Frame]) -> I
 
 
 def may_be_judged(job: Process) -> bool:
-    """Only the record of a job with `is_in_batch` is sure to have its `judging`."""
+    """Returns whether a judge may have run. Without `is_in_batch`, a record may lack `judging`."""
     return bool(job.judging or not job.is_in_batch)
 
 

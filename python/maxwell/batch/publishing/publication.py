@@ -1,7 +1,11 @@
 """Turns each record of a batch into the form that a shared copy or a page has.
 
 Secrets and the author's paths, which together are the private *terms*, are *masked* in all text.
-Unless the user includes the judge, its columns, output and calls are *withheld*.
+Unless the user includes the judge, its columns, output and calls are *withheld*, and so are the
+digests and groups from which a reader could infer them.
+
+`Publication` first settles what is private, and each public method then converts one kind of
+record. Where a run has no record of what is private, it errs towards hiding.
 """
 
 from __future__ import annotations
@@ -79,6 +83,8 @@ class Publication:
         earlier: Withheld | None = None,
     ) -> None:
         progress, entries = status.batch or None, history_entries(history)
+        # Recorded terms have a salt. Without them, a history or a copy without the judge settles
+        # which columns are judge-only. If secrets went unrecorded, any likely one is masked.
         is_recorded = bool(terms.salt or entries or (earlier and earlier.has_judge))
         has_old_list = bool(progress and progress.columns and not progress.has_exact_values)
         lacks_secrets = earlier is None and (has_old_list or not terms.salt)
@@ -92,7 +98,9 @@ class Publication:
             if with_judge or column not in hidden
         ]
         self._own_errors: set[str] = set()
+        """The errors in the status's groups that a command has printed, and not its judge."""
         self._causes = Counter[str]()
+        """The failed tasks by cause, to replace counts whose keys may quote the judge."""
         terms = self._survey(tasks, terms, progress)
         self.masker: Final = Masker(terms, lacks_secrets=lacks_secrets)
         self._varied = {
@@ -168,7 +176,10 @@ class Publication:
     def _survey(
         self, tasks: Iterable[Task], terms: PrivateTerms, progress: BatchProgress | None
     ) -> PrivateTerms:
-        """Returns the terms without the secrets that are part of a task's published values."""
+        """Reads the tasks to fill `_own_errors` and `_causes`, and to complete `_has_judge`.
+
+        Returns the terms without the secrets that are part of a task's published values.
+        """
         if progress is None:
             return terms
         added = added_columns(progress.vary, progress.columns)
@@ -268,7 +279,7 @@ def history_entries(history: bytes | None) -> list[HistoryEntry]:
 
 
 def _has_lost_text(reply: object, masked: object) -> bool:
-    """Returns whether masking has done more than name directories, which a replay can reverse."""
+    """Returns whether a secret or `logprobs` was removed. A replay can restore only directories."""
     if masked == reply:
         return False
     before, after = msgspec.json.encode(reply), msgspec.json.encode(masked)

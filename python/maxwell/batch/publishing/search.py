@@ -39,7 +39,8 @@ _ESCAPES: Final = (
     re.compile(rb"%[0-9a-fA-F]{2}"),
     re.compile(rb"&(?:amp|lt|gt|quot|apos|#\d{1,6}|#x[0-9a-fA-F]{1,5});|\x1b\[[\d;]*[mK]"),
 )
-"""Each is a layer by itself, because a secret may contain what looks like another's escape."""
+"""The escapes of JSON or code, of URLs, and of HTML or terminal colours. Each is a layer by itself,
+because a secret may contain what looks like another's escape."""
 _CONTROLS: Final = {b"\\n": b"\n", b"\\r": b"\r", b"\\t": b"\t"}
 _LINE_BREAKS: Final = b"\n\r"
 _ALPHABET: Final = f"{string.ascii_letters}{string.digits}+/".encode()
@@ -135,6 +136,7 @@ class Search:
                         yield hit.at(run.start() + hit.start, run.start() + hit.end)
 
     def _anchors(self, data: bytes) -> NDArray[np.uint64]:
+        """Returns the anchor at each offset, by the formula of `PrivateTerms.fingerprint`."""
         count = max(0, len(data) - WINDOW_BYTES + 1)
         windows: NDArray[np.uint64] = np.ndarray((count,), "<u8", data + bytes(8), strides=(1,))
         return (windows & _WINDOW_MASK) * self._multiplier >> np.uint64(64 - ANCHOR_BITS)

@@ -164,6 +164,7 @@ class BatchRun:
     def _lock(self) -> None:
         """Waits for a command that is ending, but fails if another one runs the batch."""
         while not self._try_lock():
+            # Without a runtime directory here, its node may be that of another user or machine.
             is_elsewhere = bool(self._file.node_id) and not self._state.has_runtime
             self._wait_for_other_command()
             if self._state.is_attended or (is_elsewhere and self._state.is_in_use):
@@ -181,6 +182,10 @@ class BatchRun:
         self._state.remove_runtime()
 
     def _trusted_settings(self) -> RunSettings:
+        """Returns verified settings, and sets `_is_converting` if the run's results are unsigned.
+
+        If the run's batch never started, this empties the directory, and raises `ConfigError`.
+        """
         from maxwell.batch.runs.old_runs import converted_settings, state_digest, unsaved_state
 
         path = self._dir.path
@@ -260,7 +265,11 @@ class BatchRun:
 
     @contextmanager
     def _serving(self, state: RunNodeState) -> Generator[RecordingNode]:
-        """Runs the node. Afterwards, exports the results unless its batch is still active."""
+        """Runs the node, and afterwards exports the results.
+
+        If the batch is still active, the node instead stops in the background. One that has crashed
+        is first booted again, to bill its jobs. If the database was replaced, this raises an error.
+        """
         private = self._node()
         may_be_active = False
         has_crashed = False

@@ -52,7 +52,7 @@ def warn_while_waiting(
                         for job in jobs
                         if job.paused and (job.paused_by_user or not job.reason)
                     }
-                    # Ignore the short pauses of a job that is refilled from income.
+                    # A job that income refills pauses briefly, so its energy differs between polls.
                     stalled = current & previous
                     with printing:
                         if stalled - reported and not done.is_set():

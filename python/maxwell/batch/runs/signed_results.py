@@ -1,4 +1,9 @@
-"""Checks the database and the logs of a run's stopped node against what that node has signed."""
+"""Checks the database and the logs of a run's stopped node against what that node has signed.
+
+In each commit, the node signs a *statement* with one digest of the small tables, and the hash chain
+of a *journal*, which has the digest of each change to a large table, an exit or a log. The check
+replays that journal into a temporary database, `signed`, and compares the run's files with it.
+"""
 
 from __future__ import annotations
 
@@ -229,6 +234,7 @@ def _check_exits(
     """
 
     def require_signed(path: str, pid: object, record: bytes) -> None:
+        """Deletes the digest that matches, so that only those of lost exits remain."""
         query = "DELETE FROM digests WHERE name = ? AND key = ? AND digest = ?"
         digest = row_digest(EXITS_TABLE, pid, record)
         if not signed.execute(query, (EXITS_TABLE, pid, digest)).rowcount:

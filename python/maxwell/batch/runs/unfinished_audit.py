@@ -204,6 +204,7 @@ def whole_records(files: RunFiles) -> Generator[Path]:
 
 
 def _chunks(files: RunFiles) -> list[LogChunk]:
+    """Returns the signed records that the node has committed, but may not have written to files."""
     with closing(UntrustedDatabase(files, DATABASE_PATH)) as database:
         rows = database.rows("SELECT value FROM outbox ORDER BY key")
         chunks = (msgspec.json.decode(value, type=LogChunk) for (value,) in rows)

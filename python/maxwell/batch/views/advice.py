@@ -1,7 +1,12 @@
 """Advises how to go on with a batch: `resume` for unscored tasks, and `retry` for extra tries.
 
 A *pilot* runs only the first `tasks_max` tasks, a *pick* only those that help to choose a variant,
-and the *total* is `--total-spend-max`.
+and the *total* is `--total-spend-max`. A judge is *suspect* if the batch stopped because that judge
+kept crashing, or rejected all that an earlier one had accepted.
+
+`next_step` chooses the advice: first the cases in which neither command helps, then `resume` if a
+task is unscored, and otherwise `retry` or a new judge. The details follow from the `causes` of
+the unscored or unsolved tasks. Each is a `records.judging.Obstacle`, or else the cause of an exit.
 """
 
 from __future__ import annotations
@@ -55,6 +60,7 @@ _REPAIRABLE: Final = frozenset(
         "other_limit",
     }
 )
+"""The causes of an unsolved task for which `retry` is advised "after a repair"."""
 
 
 def ending_hint(batch: Process) -> str:
@@ -98,7 +104,7 @@ def continue_command(
         causes.update(scores.unsolved.causes)
         tasks = (progress.tasks_max or progress.count) - progress.succeeded - progress.skipped
     elif tasks or (progress.outside_pilot and progress.is_judge_suspect):
-        line += pilot_option(progress)
+        line += pilot_option(progress)  # A plain `resume` would go on to the whole list.
     else:
         tasks = _unscored(progress)
 
@@ -125,11 +131,12 @@ def is_clean_pilot(progress: BatchProgress) -> bool:
 
 
 def row_noun(progress: BatchProgress) -> str:
-    """A varied batch has several runs of each task, and its comparison counts both."""
+    """Returns the word for a row. With `--vary`, each task has several, which are called runs."""
     return "run" if progress.vary else "task"
 
 
 def _unscored(progress: BatchProgress) -> int:
+    """Counts the rows without a verdict, including those outside a pilot, but not skipped ones."""
     scored = progress.succeeded + scores_of(progress).unsolved.count
     return progress.count - progress.skipped - scored
 
@@ -269,6 +276,7 @@ def _unknown_variant_model(batch: Process) -> ModelBill | None:
 
 
 def _unknown_models(batch: Process) -> Iterator[ModelBill]:
+    """Yields the models that never answered, and that the gateway refused or that gave a 404."""
     for bill in batch.models:
         is_unknown = bool(bill.refusal) or error_status(bill.error) == HTTPStatus.NOT_FOUND
         if is_unknown and bill.calls == bill.failed:
