@@ -18,7 +18,11 @@ if TYPE_CHECKING:
 
 
 def carried_paths(process: Mapping[str, object], tasks: TaskList | None) -> CarriedPaths | None:
-    """Returns None if a plain copy of the working directory serves."""
+    """Returns the directory to copy, or None if a plain copy of the working directory serves.
+
+    The caller's directory is copied instead of a working directory inside it if that one has
+    placeholders, or if the judge may name a file above it. It keeps its spelling in `$PWD`.
+    """
     root, below = split_workdir(process, tasks and tasks.columns)
     base, here, judge = Path(os.path.realpath(root)), Path.cwd(), str(process.get("judge", ""))
     shown = os.environ.get("PWD", "")

@@ -125,6 +125,7 @@ async def stream(
         "POST", path, body, silence_max_s=exec_protocol.SILENCE_MAX_S
     ) as response:
         running = AsyncExec(node, name, response)
+        # The first event has the command's ID, which input and signals need.
         await running._read_event()  # pyright: ignore[reportPrivateUsage]
         yield running
 

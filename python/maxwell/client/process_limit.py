@@ -106,6 +106,7 @@ class SpendLimit:
 # pyright: reportPrivateUsage=false
 _lock: Final = threading.RLock()
 _blocks: Final[list[tuple[SpendLimit, ExitStack]]] = []
+"""The open blocks of the process, innermost last. `_enclosing` has those of this thread or task."""
 _enclosing: Final = ContextVar[tuple[SpendLimit, ...]]("spend_limits", default=())
 
 

@@ -1,4 +1,8 @@
-"""Points the current process at a gateway, and finds what still bypasses it."""
+"""Points the current process at a gateway, and finds what still bypasses it.
+
+New clients read the gateway's address and key from the environment. Earlier ones keep the real key,
+so a method of each imported SDK is patched to refuse their calls.
+"""
 
 from __future__ import annotations
 

@@ -150,6 +150,7 @@ class LocalNode:
             if self._state is None:
                 self._watchdog = Watchdog(script, child_environment(), [writer, *self._rescue_fds])
         is_kept = self._state is not None
+        # The node ends with its owner: a PID, gracefully with `:TERM`, or for `-` the pipe.
         parent_pid = f"{os.getpid()}:TERM" if is_kept else str(os.getpid())
         owner = "-" if self._rescue else parent_pid
         options = ["--state", str(self._directory), "--no-web-ui", *self._options]

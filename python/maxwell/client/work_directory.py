@@ -158,6 +158,7 @@ def write_results(
         # msgspec's decoder rejects the lone surrogates of a name that is not UTF-8.
         before = msgspec.convert(json.loads(manifest), Manifest)
         directory.mkdir(parents=True, exist_ok=True)
+        # Besides the uploaded paths, the manifest has four entries that describe the whole job.
         is_origin = before.pop(ORIGIN, None) == (stat.S_IFDIR, _origin(directory))
         deleted = map(str, before.pop(DELETED, ())[1:])
         policy = policy._replace(keeps_originals=before.pop(DAMAGED, None) is not None)

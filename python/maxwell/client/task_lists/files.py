@@ -55,6 +55,7 @@ _TASK_LINE: Final = re.compile(r"[^\s\ufeff][^\n]*")
 _TOO_MANY_STRINGS: Final = re.compile(
     rb'\s*\[(?:\s*"(?>[^"\\]++|\\.)*+"\s*,){%d}+\s*"' % BATCH_COUNT_MAX
 )
+"""The start of a JSON array of strings, `["a", "b", …`, with more items than a batch may have."""
 _SAMPLE_LENGTH: Final = 1 << 16
 _SAVE_HINT: Final = 'save it as UTF-8 text or .xlsx; in Excel, choose "CSV UTF-8"'
 

@@ -1,4 +1,10 @@
-"""Finds mistakes in how a job uses the columns of its task list."""
+"""Finds mistakes in how a job uses the columns of its task list.
+
+A job gets the column `Task ID` from the placeholder `{Task ID}` or from `$MAXWELL_TASK_TASK_ID`.
+Names with the same variable, such as `{task_id}`, are other *spellings*, which the client corrects.
+A job's *text* is its words, directory and variables, joined by NUL. *Provided* names have values
+without being columns, as `attempt` does. Braces in a script's own code are left alone.
+"""
 
 from __future__ import annotations
 
@@ -24,6 +30,7 @@ if TYPE_CHECKING:
 
 
 NAME_IN_BRACES: Final = re.compile(r"(?<!\$)\{( ?[^\W\d][\w \x80-\uffff-]{0,63}|)\}")
+"""Braces that may be meant as a placeholder: `{task id}` or `{}`, but not `${x}` or `{"a": 1}`."""
 VARIABLE: Final = re.compile(r"MAXWELL_TASK_\w+")
 
 
@@ -87,6 +94,7 @@ def respelled(text: str, meant: Mapping[str, str]) -> str:
 def is_assigned(name: str, text: str) -> bool:
     """Returns whether a script sets a variable, so that `{name}` may be part of its own code."""
     word = re.escape(name)
+    # `x = 1`, `x, y = …` or `x := 1`, but not `x == 1`, or `x="dir/{x}"`, which uses the column.
     assignment = rf"""(?<![\w-]){word}(, ?\w+)* ?:?=(?!=| ?["']?[\w ./:-]*\{{{word}\}})"""
     binding = rf"\bfor (\w+, ?)*{word}(, ?\w+)* in\b|\b(as|lambda) {word}:"
     return re.search(f"{assignment}|{binding}", text) is not None
@@ -101,6 +109,7 @@ def check_names(text: str, judge: str, columns: Sequence[str], provided: Sequenc
     """
     scripts = f"{text}\0{judge}"
     variables = column_variables(columns)
+    # A shell expands only a variable's ASCII spelling, which is not set if two columns share it.
     for column in (name for name in columns if not name.isascii()):
         spelling = shell_variable_name(column)
         is_shared = spelling not in variables and spelling in VARIABLE.findall(scripts)
@@ -109,6 +118,7 @@ def check_names(text: str, judge: str, columns: Sequence[str], provided: Sequenc
             raise task_error("tasks", problem, f"write {{{column}}}")
     if any(is_used(column, text) for column in columns):
         return
+    # The job uses no column. That is a mistake only if one of its names resembles a column.
     written = {f"{{{name}}}": name for name in NAME_IN_BRACES.findall(text)}
     written |= {name: name.removeprefix(VARIABLE_PREFIX) for name in VARIABLE.findall(text)}
     folded = [normalize("NFKC", column).casefold() for column in columns]

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from maxwell.config.tasks import TaskTemplate
 
 _GREP: Final = re.compile(r"(?<![\w-])([ef]?grep|rg)\s[^|;&\n]*")
+"""A call of grep with its arguments, such as `grep -qx {answer}`."""
 
 
 def check_values(

@@ -1,4 +1,8 @@
-"""Refuses placeholders and variables that name no column, in a job and in its judge alike."""
+"""Refuses placeholders and variables that name no column, in a job and in its judge alike.
+
+Braces also occur in code. `_first_mistake` ignores those in a comment, in another tool's syntax or
+around a script's own variable. Doubtful ones count only if they nearly match a known name.
+"""
 
 from __future__ import annotations
 
@@ -83,6 +87,7 @@ def _first_mistake(
         before = text[max(0, place.start - _CONTEXT_LENGTH) : place.start]
         if place.quoting == "#" or _is_other_syntax(place, before, whole):
             continue
+        # Unquoted at the start of a shell's word, the braces cannot be the script's variable.
         is_word = place.quoting == "" and place.code is None and not place.words[-1]
         if is_assigned(name, text) and not is_word:
             continue
@@ -128,6 +133,7 @@ def _check_positional(words: Sequence[str], tasks: TaskTemplate) -> None:
 
 
 def _literal(place: Place) -> str:
+    """Returns how to write the braces so that they are no placeholder, such as `{name''}`."""
     if place.quoting in {"'", '"'}:
         return f"{{{place.name}{place.quoting * 2}}}"
     return f"\\{{{place.name}\\}}" if not place.quoting else ""

@@ -25,6 +25,7 @@ _OTHER_TAGS_MAX: Final = 1 << 19
 _ITEM_TAGS_MAX: Final = 1 << 17
 """Eight for each of the 16,384 cells that a row can have."""
 _CELLS_MAX: Final = BATCH_COUNT_MAX * COLUMNS_MAX
+# In a sheet's XML, `<c r="B2"><f>A1+1</f><v>3</v></c>` is a cell with a formula and its result.
 _DISTANT_CELL: Final = re.compile(rb'<c r="([A-Z]{2,3})')
 _FORMULA: Final = rb"<f(?: [^<>]*)?(?:/>|>[^<]*</f>)"
 _UNCALCULATED: Final = re.compile(
