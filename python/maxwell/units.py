@@ -36,6 +36,7 @@ _QUANTITY: Final = re.compile(
     r"\s*(?P<unit>[^\W\d_]*)",
     re.ASCII,
 )
+"""Matches `5J`, `10 000 J`, `10_000 J` or `1.5e3 mJ`, and a number without a unit."""
 _COMMAS: Final = re.compile(r"(?P<number>[+-]?\d(?:[\d.,_' ]*\d)?)\s*(?P<unit>[^\W\d_]*)", re.ASCII)
 """Matches numbers with unsupported separators, to provide a specific hint."""
 _SIGN: Final = re.compile(r"\$\s*([^$]+)|([^$]+?)\s*\$")

@@ -115,7 +115,6 @@ def _process(history: History, name: str) -> ProcessHistory:
 
 
 def _add_event(history: History, event: Event) -> None:
-    """Adds a process event to the history."""
     name = event.text("process")
     if event.name == "spawned":
         process = _process(history, name)
@@ -147,7 +146,7 @@ def _add_event(history: History, event: Event) -> None:
 
 
 def _add_sample(history: History, event: Event, *, keep: bool) -> None:
-    """Adds one epoch's sample to the history."""
+    """Adds one epoch's sample. Unless `keep`, it only updates each process's latest samples."""
     if keep:
         history.node.append(
             NodeSample(event.t_ns, event.integer("price_ppm"), event.integer("power_mw"))

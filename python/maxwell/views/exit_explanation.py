@@ -255,7 +255,6 @@ def explanation_json(explanation: Explanation) -> dict[str, JsonValue]:
 
 
 def _costs(process: ProcessRecord) -> tuple[Cost, ...]:
-    """Returns a process's cost breakdown in descending order."""
     kinds = (
         ("joules burned", process.energy_uj - process.uncollected_uj),
         ("premium of the auction", process.premium_credits),
@@ -305,7 +304,6 @@ def _rent_per_s(process: ProcessRecord) -> int:
 
 
 def _describe_exit(process: ProcessRecord) -> list[str]:
-    """Returns sentences that describe how a process ended."""
     lifetime = format_elapsed(process.died_ns - process.born_ns)
     used = joules(process.energy_uj)
     facts: list[str] = []
@@ -374,7 +372,6 @@ def _inferences(process: ProcessRecord) -> str:
 
 
 def _rent_shortfall_text(process: ProcessRecord, lifetime: str) -> str:
-    """Returns a sentence that states how much memory rent a process could not pay."""
     return (
         f"After {lifetime}, the process could not pay its memory rent of about "
         f"{_rent_per_s(process):,} credits/s (peak memory "
@@ -400,7 +397,6 @@ def _erasure_facts(process: ProcessRecord) -> list[str]:
 
 
 def _earnings_text(process: ProcessRecord) -> str:
-    """Formats a process's reward income."""
     if process.earned_credits == 0:
         return "earned nothing"
     results = format_count(process.results, "result")

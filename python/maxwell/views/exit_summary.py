@@ -132,7 +132,6 @@ def _usage_text(process: ProcessRecord) -> str:
 
 
 def _charges_text(process: ProcessRecord) -> str:
-    """Formats a process's total charges and their breakdown."""
     parts = [
         ("energy", process.energy_uj - process.uncollected_uj),
         ("premium", process.premium_credits),

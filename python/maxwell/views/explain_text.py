@@ -129,7 +129,6 @@ def _curve(explanation: Explanation, width: int) -> list[Text]:
 
 
 def _costs(costs: Sequence[Cost], width: int) -> RenderableType:
-    """Renders the cost breakdown."""
     columns = [
         Column(
             title="",
@@ -149,7 +148,6 @@ def _costs(costs: Sequence[Cost], width: int) -> RenderableType:
 
 
 def _samples(samples: Sequence[Sample], width: int) -> RenderableType:
-    """Renders a table of a process's most recent samples."""
     columns = [
         Column(title="time", cells=[format_elapsed(sample.t_ns) for sample in samples], rank=0),
         Column(

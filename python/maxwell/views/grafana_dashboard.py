@@ -20,7 +20,7 @@ class Panel(NamedTuple):
     """A dashboard panel.
 
     `queries` maps each legend label to a PromQL query. In a query, `#` expands to the node selector
-    and `@` to the rate interval.
+    and `@` to the rate interval. `$` is that selector's label, for use beside others.
     """
 
     title: str
@@ -345,7 +345,6 @@ def _panel(panel: Panel) -> dict[str, object]:
 
 
 def _line_style(panel: Panel) -> dict[str, object]:
-    """Returns a panel's line style options."""
     return {
         "drawStyle": "bars" if panel.bars else "line",
         "lineWidth": 1,

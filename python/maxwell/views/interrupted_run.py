@@ -49,7 +49,6 @@ class _ProcessReplay:
         self.calls = ModelCallReplay()
 
     def apply_event(self, event: Event) -> None:
-        """Applies an event about this process."""
         match event.name:
             case "admitted":
                 self.texts["digest"] = event.text("module_digest")

@@ -227,7 +227,6 @@ def _draw_balances(axes: Axes, lines: Sequence[_Line]) -> None:
 
 
 def _draw_power(axes: Axes, history: History) -> None:
-    """Draws the node's power."""
     times = [0.0, *(sample.t_ns / NS_PER_S for sample in history.node)]
     watts = [sample.power_mw / 1e3 for sample in history.node]
     steps = [*watts[:1], *watts] or [0.0]

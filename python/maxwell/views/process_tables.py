@@ -325,7 +325,6 @@ def live_columns(
 
 
 def _state(process: ProcessView) -> str:
-    """Returns a process's state, or its outcome if it has exited."""
     label = outcome_label(process) or state_label(process.state, paused=process.paused)
     return STATES_SHORT.get(label, label)
 
@@ -456,7 +455,6 @@ def _time_to_bankruptcy(process: ProcessView) -> str:
 
 
 def _unless_exited(process: ProcessView, text: str) -> str:
-    """Returns `text`, or a dash if the process has exited."""
     return "–" if process.outcome is not None else text
 
 

@@ -164,7 +164,6 @@ class Report:
             self._extra_warnings += (warning,) if warning is not None else ()
 
     def _save_csv(self, directory: RunDirectory) -> None:
-        """Writes `processes.csv`, or warns that it could not."""
         from maxwell.views.process_csv import processes_csv
 
         try:
@@ -173,7 +172,6 @@ class Report:
             self._extra_warnings += (f"{directory.processes.name} was not written: {error}",)
 
     def _save_plot(self, directory: RunDirectory) -> None:
-        """Draws `prices.svg`, or warns that it could not."""
         from maxwell.views.price_plot import save_prices
 
         try:

@@ -50,6 +50,8 @@ def read_calls(logs: Iterable[Path], name: str, *, is_node: bool = False) -> Ite
             call = replace(call, sandbox=process)
         if not is_node:
             call = replace(call, elapsed_ns=event.t_ns)
+        # A node's events have Unix times, and a run's count from its start, `origin_unix_ns`. That
+        # is inferred from the calls that have a start time, to date the others.
         if call.started_unix_ns:
             if call.duration_ns and not is_node:
                 origin_unix_ns = call.started_unix_ns + call.duration_ns - event.t_ns

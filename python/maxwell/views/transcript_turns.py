@@ -1,4 +1,7 @@
-"""Finds the turns in a transcript, so that each message of a conversation is shown once."""
+"""Finds the turns in a transcript, so that each message of a conversation is shown once.
+
+Each request repeats its conversation so far. The turns' hashes, or *prints*, show which are new.
+"""
 
 from __future__ import annotations
 
