@@ -1,4 +1,9 @@
-"""Splits a bill into groups of calls: by conversation, by model, or by the value of a label."""
+"""Splits a bill into groups of calls: by conversation, by model, or by the value of a label.
+
+A bill has only totals, so the groups are summed from the job's call log. Two more groups make them
+add up to the bill: `(none)` for logged calls outside all groups, and `(unlisted)` for whatever the
+bill has beyond the log. Start reading at `split_bill`.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +51,8 @@ class BillGroup(msgspec.Struct, kw_only=True):
     unconfirmed_uj: int = 0
 
     def add(self, call: ModelCall | CallRecord, cost: ModelCall | Amount) -> None:
-        if not call.is_deferred:
+        """Adds a call. A `ModelCall` has its own amounts, and so is passed as its `cost` too."""
+        if not call.is_deferred:  # A deferred request is to be sent again, and counts only then.
             self.calls += not (call.refused or call.operation == UNCOUNTED)
             self.refused += call.refused
             self.refusal = call.reason or self.refusal
@@ -86,7 +92,7 @@ def by_cost(groups: Iterable[BillGroup]) -> list[BillGroup]:
 
 
 def distinguished(shown: Iterable[BillGroup], among: Iterable[BillGroup]) -> list[BillGroup]:
-    """Returns copies of `shown` with only the label that best tells each from the others."""
+    """Returns copies of `shown`, each with only its label that is rarest `among` all groups."""
     uses = Counter(label for group in among for label in group.labels.items())
     return [
         msgspec.structs.replace(g, labels=dict(sorted(g.labels.items(), key=uses.__getitem__)[:1]))
@@ -95,7 +101,10 @@ def distinguished(shown: Iterable[BillGroup], among: Iterable[BillGroup]) -> lis
 
 
 class ConversationNames:
-    """Names conversations. If a job uses the number 7 again, that one is `#7.2`."""
+    """Names conversations by the program's own name for them, or else by number, as in `#7`.
+
+    Numbers can repeat under a new `start_id`, as in a retried task. The second `#7` is `#7.2`.
+    """
 
     def __init__(self) -> None:
         self._starts: dict[tuple[str, int], dict[int, int]] = {}
@@ -128,6 +137,7 @@ class BillSplit:
             return
         if is_conversation and call.job:
             name = f"{call.job}/{name}"
+        # A conversation that its program has named `#7` stays apart from number 7.
         key = name, is_conversation and bool(call.conversation_name)
         if key not in self._groups:
             self._groups[key] = BillGroup(name=name, labels=call.labels if is_conversation else {})
@@ -145,7 +155,8 @@ class BillSplit:
 class BilledCalls:
     """Compares the calls in a log with their bill, which is None if only the log is left.
 
-    Read the bill of a running job before its calls.
+    `select` sums the calls in `listed`, so exhaust it before calling `unlisted`. Read the bill of a
+    running job before its calls, or the calls in between would seem to be missing from the log.
     """
 
     def __init__(self, bill: ModelBill | None) -> None:
@@ -153,7 +164,12 @@ class BilledCalls:
         self.listed: Final = BillGroup(name="")
 
     def select(self, calls: Iterable[ModelCall]) -> Iterator[ModelCall]:
-        """Yields the calls, but unfinished ones only if the bill charges them, as after a crash."""
+        """Yields the calls that the bill includes.
+
+        An unfinished call has only a reservation. While it is in flight, the bill omits it, but
+        after a crash, it charges that as unconfirmed. Such calls therefore come last, and only if
+        the unlisted part of the bill is large enough to hold them all.
+        """
         unfinished: list[ModelCall] = []
         for call in calls:
             if call.unfinished and call.operation != UNCOUNTED:

@@ -1,5 +1,9 @@
 """The messages with which a node leases funds for model calls from an account's node.
 
+The node that runs an attempt sends a `CallReport`, with an ask for each call that lacks funds. The
+*payer*, which holds the account, returns a `CallAnswer` that approves or denies those. It may add a
+*lease*, from which further calls are paid without asking, and which a `Renewal` keeps.
+
 A report states totals, so a lost or repeated one is harmless. An answer takes effect only once the
 cluster has stored it.
 """

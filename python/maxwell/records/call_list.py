@@ -146,6 +146,7 @@ class CallMerger:
         self._awaited: dict[tuple[str, int, int], ModelCall] = {}
         """The repeated reservations, which no restart cuts off."""
         self._starts: dict[str, tuple[int, int]] = {}
+        """The process and `start_id` of each sandbox's latest call; the job's own is under `""`."""
 
     def add(self, attempt: int, call: ModelCall) -> Iterator[ModelCall]:
         """Yields the calls that are now known to have ended. `attempt` identifies the process."""
@@ -159,7 +160,7 @@ class CallMerger:
             call = replace(call, start_id=attempt)
         # A sandbox's call can continue while its job's process changes.
         start = 0 if call.sandbox else attempt, call.start_id
-        if self._starts.setdefault(call.sandbox, start) != start:
+        if self._starts.setdefault(call.sandbox, start) != start:  # Its numbers begin again.
             self._starts[call.sandbox] = start
             yield from self._cut_off(call.sandbox)
         key = call.sandbox, call.number

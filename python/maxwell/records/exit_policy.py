@@ -125,7 +125,11 @@ class JobFacts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def after_exit(exited: ExitFacts, job: JobFacts) -> Decision:
-    """Returns what follows the exit of a job's process."""
+    """Returns what follows the exit of a job's process.
+
+    In order: a kill ends the job, a due judge runs, the restart policy applies unless the exit
+    overrides it, and a batch gets the exits that it may repeat. Any other exit ends the job.
+    """
     if job.is_killed:
         return "end"
     if exited.needs_judge:

@@ -58,6 +58,7 @@ _COSE_PREFIX: Final = b"\xd2\x84\x4d\xa2\x01\x27\x04\x48"
 _SVG_MARKER: Final = b"<dc:title>Maxwell</dc:title>"
 _TABLES: Final = (b"| leeches per scientist | kind | against |", b"| seed | guest | outcome |")
 _FINDING: Final = re.compile(rb"\|  \|[^\n]+\|\n\| --- \|.+^Limits:$", re.DOTALL | re.MULTILINE)
+"""Matches a Markdown table whose first heading is empty, and a later line `Limits:`."""
 _TRANSCRIPTS_DIR: Final = "transcripts"
 _TRANSCRIPT_NAME: Final = re.compile(r"[0-9]+\.log")
 _TRANSCRIPT_START: Final = re.compile(rb"\x01.{4}\x94|\x00.{4}the transcript|\Z", re.DOTALL)

@@ -68,7 +68,12 @@ def judged_status(command: ExitStatus, judge: ExitStatus) -> ExitStatus:
 def judged_task_status(
     command: ExitStatus, judge: ExitStatus, judge_models: Sequence[ModelBill]
 ) -> ExitStatus:
-    """Like `judged_status`, for a batch's job, whose errors must not count as wrong answers."""
+    """Like `judged_status`, for a batch's job, whose errors must not count as wrong answers.
+
+    An acceptance stands unless a limit cut a reply to the judge. A rejection is no verdict if the
+    judge declined, had trouble with its model calls or was paused. Otherwise the job has failed,
+    with its command's status if that had failed too.
+    """
     if has_accepted(judge) and total(judge_models).truncated:
         return _without_verdict(judge, "a limit had shortened its model's reply")
     if has_accepted(judge) or _problem(judge):
@@ -79,7 +84,8 @@ def judged_task_status(
         return _without_verdict(judge, f"exit code {judge.exit_code}, after {problem}")
     if judge.setback == "paused":  # Its own timeout for the answer's code may have expired.
         return _without_verdict(judge, f"exit code {judge.exit_code}, after a pause")
-    if command.error_kind in ("file", "variable") and command.is_clean:  # It went on without it.
+    # The command lacked a file or variable, but exited with 0. The status keeps that error.
+    if command.error_kind in ("file", "variable") and command.is_clean:
         return replace(command, reason="its judge rejected it", exit_code=judge.exit_code)
     return command if command.exit_code else judged_status(command, judge)
 
@@ -123,7 +129,10 @@ def reached_limit(
     was_kept_by_calls: bool,
     has_spent_funds: bool,
 ) -> str:
-    """Returns `Judging.reached_limit`. After a failed call, a judge may wait to repeat it."""
+    """Returns the limit that stopped a judge, or an empty string if something else may be to blame.
+
+    A judge whose model call has failed may use up its time or energy while it waits to repeat it.
+    """
     match judge.cause:
         case "memory_max" | "processes_max":
             is_reached = True

@@ -119,7 +119,7 @@ class NodeClock:
     def settle(self) -> int:
         """Makes the date follow a step that has lasted. Returns the step in seconds, or 0."""
         state, step_s = self.state, self.pending_step_s()
-        is_set_right = state.is_behind and step_s >= 0
+        is_set_right = state.is_behind and step_s >= 0  # Such a correction need not last first.
         if not is_set_right and state.periods[-1].end_ns - state.stepped_ns < SETTLE_NS:
             return 0
         state.date_offset_ns += step_s * NS_PER_S

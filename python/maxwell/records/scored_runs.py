@@ -1,4 +1,8 @@
-"""The score and the cost with which a row enters comparisons, thresholds and picks."""
+"""The score and the cost with which a row enters comparisons, thresholds and picks.
+
+A row has one *try* on each step; see `TaskAttempt.is_try`. An attempt `is_discarded` if it failed
+without a score after a model had answered it, which uses up that try.
+"""
 
 from __future__ import annotations
 
@@ -91,7 +95,7 @@ def for_pick(result: TaskResult) -> TaskResult:
         return result
     earlier = [attempt for attempt in result.history if attempt.number < result.first_extra]
     is_renewed = all(attempt.is_discarded for attempt in earlier if attempt.is_try)
-    first_number = result.first_extra if is_renewed else 0
+    first_number = result.first_extra if is_renewed else 0  # No earlier attempt counts as a try.
     has_verdict = any(attempt.verdict != "interrupted" for attempt in result.history)
 
     def counted(attempt: TaskAttempt) -> TaskAttempt:

@@ -118,7 +118,8 @@ class TranscriptEncoder:
     def _continues(self, difference: Difference) -> bool:
         """Returns whether a request is its base's next step, and so makes the base useless.
 
-        Another conversation shares no more with the base than the base did with its own.
+        A next step copies more messages from its base than that base had copied from its own. The
+        start of another conversation copies no more than that.
         """
         copies, base = difference.copies, self.bases.by_sequence[difference.base]
         lost_bytes = len(base.request) - copies.history_end - copies.tail_bytes

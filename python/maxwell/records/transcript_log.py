@@ -118,6 +118,7 @@ class RequestParser:
         request, start = history.request, history.start
         if (opening := _LIST_START.match(request, start)) is None:
             return None
+        # With A and B known, `{"messages": [A, B, C]}` is parsed as `{"messages": ["MARKER", C]}`.
         key, known_end = opening[1].decode(), opening.end()
         head = b'%b"%b"' % (request[:known_end], self._marker.encode())
         if history.ends:
