@@ -19,6 +19,7 @@ _Ending = Literal["command", "continuation", "comment"]
 """How a line ends. `comment` means that a comment cancels a backslash before or inside it."""
 
 _PIECE: Final = re.compile(r"\\[ \t]*+\Z|\\.|\$[({$]|[^\\$'\"`#(){}<>;&| \t]++|.")
+"""Matches a final backslash, an escape, `$(`, `${`, `$$`, plain text, or any one character."""
 _CLOSERS: Final = {"'": "'", '"': '"', "`": "`", "$(": ")", "(": ")", "${": "}"}
 _WORD_BREAKS: Final = frozenset(" \t;&|<>()")
 _COMMENT_START: Final = re.compile(r"[ \t]*+#")

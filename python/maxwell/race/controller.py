@@ -242,7 +242,7 @@ class RaceController:
 
     async def _run_turn(self, trial: Trial, turn: Turn) -> None:
         is_judged = trial.spec.judge is not None
-        if is_judged and trial.job is None:
+        if is_judged and trial.job is None:  # The first score is that of its untouched directory.
             await self._judge(trial)
         judged_uj = trial.progress.effort_uj
         while self._state.ending is None and not trial.progress.is_done:
@@ -327,7 +327,7 @@ class RaceController:
             self._state.record(trial)
             if trial.has_exited:
                 self._begin(trial.turn)  # Reads the rest of its output, or runs its judge.
-            elif trial.job.status.bid_ppm > 2:
+            elif trial.job.status.bid_ppm > 2:  # That is `PAUSE_BID`.
                 await trial.hold("")  # The job was not on a node yet, or changed its own bid.
         await self._release_funds()
         if self._node.address.socket and not self._config.job.get("carry"):

@@ -24,8 +24,9 @@ INDEX: Final = "index"
 _NAME: Final = re.compile(r"[A-Za-z_][\w.-]*")
 _PLACEHOLDER: Final = re.compile(rf"(?<!\$)\{{({_NAME.pattern})\}}")
 _RANGE_START: Final = re.compile(r"\s*[\w.-]+\s*\(|-?\d[\d.e+-]{0,30}\.\.-?\d")
+"""Matches the start of what seems meant as a range, such as `uniform(` or `1..5`."""
 _SPLIT_CALL: Final = re.compile(r'(?:\A|,)\s*+[\w.-]++\s*+\([^()",]*+,[^()"]*+\)')
-"""Matches a call whose comma would otherwise split it into meaningless values."""
+"""Matches a call such as `int(2,8)`, which its comma would split into meaningless values."""
 _QUOTED: Final = re.compile(r'"[^"]*"')
 _OPEN_CALL: Final = re.compile(r"\w[(\[{]")
 

@@ -234,7 +234,10 @@ class Policy:
         return self._standings.admission_score(self._started)
 
     def _blind_turn(self, waiting: Sequence[int], active: Sequence[int]) -> Turn | None:
-        """Favours earlier trials, because equal shares might never reach a costly first value."""
+        """Chooses a turn while no trial has a value.
+
+        Each gets half the effort of the one before. Equal shares might never reach a costly value.
+        """
         order = {n: min(place, _DOUBLINGS_MAX) for place, n in enumerate(self._live)}
 
         def service_uj(number: int) -> int:
@@ -320,6 +323,7 @@ class Policy:
             return []
         due, top = self._due(waiting), max(scores.values())
         choice = max(waiting, key=scores.__getitem__) if due is None else due
+        # The score of the trial that would start next, which `_scores` lists last.
         successor = -math.inf if waiting[-1] in self._live else scores[waiting[-1]]
         needs_room = is_full and choice not in self._live
         stops: list[Stop] = []
@@ -364,7 +368,7 @@ class Policy:
         )
         if not (is_final or self._is_untested(progress)):
             return not self._may_start_slowly(progress)
-        # It may never end by itself.
+        # It is protected, but may never end by itself. So it goes once it is flat after its share.
         has_had_share = self._share_uj is not None and progress.effort_uj >= self._share_uj
         is_flat = not progress.gain if progress.is_warmed_up else self._is_silent(progress)
         return has_had_share and is_flat and progress.reports > 0

@@ -83,6 +83,7 @@ class Trial:
         self.judge_uj = 0
         self.judge_problem = ""
         self._context = context
+        # *Retired* jobs are its exited judges, and its *earlier* run if it was restarted.
         self._retired_metered_uj = self._retired_used_uj = self._retired_microusd = 0
         self._earlier_uj = self._earlier_microusd = 0
         self._idle_effort_uj = 0
