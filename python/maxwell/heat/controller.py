@@ -173,7 +173,6 @@ class HeatNode:
         self._evacuation.price_out(now_ms)
 
     def on_timer(self, now_ms: int, kind: TimerKind, argument: int = 0) -> None:
-        """Handles an expired timer."""
         if kind == TimerKind.HEAT:
             self.gossip.tick(now_ms)
             if self.outlets is not None:

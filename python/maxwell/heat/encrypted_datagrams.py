@@ -1,6 +1,8 @@
 """Sans-I/O datagram layer: encryption, key exchange, addressing and peer discovery.
 
-The caller provides the socket and the clock.
+A KEY packet lists nodes' keys and addresses. A node joins by sending its own to its seeds with
+`flags=1`, which asks for a KEY in return. WHO asks for the keys of given nodes. The caller provides
+the socket and the clock.
 """
 
 from __future__ import annotations

@@ -18,6 +18,7 @@ class Hosted:
         moving: whether a migration is in progress.
         pinned: whether the process must be frozen instead of migrated.
         asked_ms: earliest time of the next reservation request.
+        unpaid_ms: since when its bid has been below the price; 0 if it is not.
         avoid: up to four nodes that delivered less work than was paid for, each with the time at
             which its price penalty expires.
     """

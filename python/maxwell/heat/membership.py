@@ -88,7 +88,6 @@ class Swim:
                 self._members[node] = _Member()
 
     def dead(self, node: int) -> bool:
-        """Whether a node is considered dead."""
         member = self._members.get(node)
         return member is not None and member.status == DEAD
 

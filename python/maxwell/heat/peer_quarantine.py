@@ -73,11 +73,9 @@ class Quarantine:
         return at is None or now_ms - at > WINDOW_MS
 
     def is_quarantined(self, now_ms: int, node: int) -> bool:
-        """Whether a node is in quarantine."""
         return bool(self._until_ms) and self._until_ms.get(node, 0) > now_ms
 
     def without_quarantined(self, now_ms: int, peers: list[PeerEntry]) -> list[PeerEntry]:
-        """Returns the peers that are not in quarantine."""
         if not self._until_ms:
             return peers
         return [peer for peer in peers if not self.is_quarantined(now_ms, peer.node)]

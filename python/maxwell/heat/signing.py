@@ -70,7 +70,6 @@ class Ed25519Signer:
 
     @property
     def node(self) -> int:
-        """The node ID."""
         return self._node
 
     def sign(self, body: bytes) -> bytes:
@@ -108,7 +107,6 @@ class KeyRing:
         return None if key is None else key.public_bytes_raw()
 
     def verify(self, node: int, body: bytes, signature: bytes) -> Verdict:
-        """Checks an Ed25519 signature."""
         key = self._keys.get(node)
         if key is None:
             return Verdict.UNKNOWN
@@ -164,7 +162,6 @@ class StandInSigner:
 
     @property
     def node(self) -> int:
-        """The node ID."""
         return self._node
 
     def sign(self, body: bytes) -> bytes:

@@ -45,6 +45,7 @@ class Kind(IntEnum):
     HANDOVER = 15
     """A request to accept a process against an existing reservation."""
     TAKEN = 16
+    """The answer to HANDOVER. Its `deal` is 1 if the process is accepted, and otherwise 0."""
 
 
 SIGNED_KINDS: Final = frozenset(

@@ -1,4 +1,9 @@
-"""Price-driven process migration and capacity reservation between nodes."""
+"""Price-driven process migration and capacity reservation between nodes.
+
+The source sends RESERVE for a process's watts. The target answers REFUSE, or GRANT with the ID of a
+reservation (`deal`), on which the source decides to `Move`. A REFUSE with process 0 goes the other
+way, and gives back a reservation or an offer that will not be used.
+"""
 
 from __future__ import annotations
 
