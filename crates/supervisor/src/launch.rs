@@ -90,6 +90,7 @@ impl Launch<'_> {
         drop((start_reader, reply_writer));
         let mut reply = [0; 9];
         let length = replies.read(&mut reply)?;
+        // The reply is `+` (in the cgroup) or `-` (not in it) and a fault count, or an errno.
         let [outcome @ (b'+' | b'-'), faults @ ..] = reply else {
             sys::wait(pid, 0)?;
             return Err(decode_errno(&reply[..length]));

@@ -89,6 +89,7 @@ impl Sampler {
         let kills = self.kernel_limit.and(tree.memory())?.oom_kills();
         let is_recent = |(_, at_ns): (u64, u64)| sys::now_ns() - at_ns < SHARED_OOM_NS;
         if kills <= self.exec_kills.map_or(0, |(count, _)| count) {
+            // No new kill. A recent one, put down to an exec command, may have hit the job too.
             self.exec_kills.filter(|&last| was_killed && is_recent(last))?;
         } else if self.is_enterable
             && !was_killed

@@ -1,10 +1,13 @@
 //! The supervisor process, which starts, monitors and terminates one command's process tree.
 //!
-//! The tree never outlives Maxwell. The supervisor kills it when the channel closes, or when Maxwell
-//! or the watchdog exits. The tree is frozen at its CPU time limit even if Maxwell is unresponsive.
+//! The tree never outlives Maxwell. The supervisor kills it when the channel closes, or when
+//! Maxwell or the watchdog exits. Even if Maxwell is unresponsive, the tree gets SIGTERM when its
+//! CPU time reaches the *notice*, and is frozen at the *ceiling*.
 //!
-//! While a scheduled job is idle, its supervisor has no timer. The job's cell sees it use CPU time
-//! again, and the engine then sends `wake`. So it does when a job that is rarely sampled gets busy.
+//! A job is *scheduled* if a cell decides when it runs. Its supervisor is *passive* unless it needs
+//! samples to enforce limits or to count CPU time. While the job is idle, a passive supervisor has
+//! no timer. The job's cell sees it use CPU time again, and the engine then sends `wake`. The
+//! engine also sends it when a job that is rarely sampled gets busy.
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -184,6 +184,7 @@ impl Proxy {
                 self.services.take().into_iter().for_each(NetworkServices::finish);
                 signals::exit_with(number.into());
             }
+            // A new exec command sends a socket to have its OOM score raised.
             _ => files.iter().for_each(exec_commands::mark),
         }
         Ok(())
