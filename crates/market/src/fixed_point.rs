@@ -59,14 +59,12 @@ const fn ln_ratio_q64(a: u128, b: u128) -> u128 {
     2 * sum
 }
 
-/// The low 64 bits.
 #[expect(clippy::cast_possible_truncation, reason = "the truncation is the point")]
 #[inline(always)]
 pub(crate) const fn low64(value: u128) -> u64 {
     value as u64
 }
 
-/// The low 32 bits.
 #[expect(clippy::cast_possible_truncation, reason = "the truncation is the point")]
 #[inline(always)]
 pub(crate) const fn low32(value: u128) -> u32 {

@@ -12,7 +12,6 @@ use core::hint::select_unpredictable;
 use crate::fixed_point::{low32, low64};
 
 const ARITY: usize = 4;
-/// The slot of the root.
 const ROOT: usize = 3;
 /// Heaps of at least this size use bottom-up sifting.
 const BOTTOM_UP_SIFT_LEN: usize = if cfg!(test) { 32 } else { 1 << 15 };
@@ -41,7 +40,6 @@ impl Node {
         ((self.ticks as u128) << 64) | (self.tail & !(u32::MAX as u64)) as u128
     }
 
-    /// Returns the bidder index.
     #[inline(always)]
     pub(crate) const fn index(self) -> u32 {
         low32(self.tail as u128)
@@ -285,6 +283,7 @@ fn put(lines: &mut [CacheLine], positions: &mut [u32], slot: usize, node: Node) 
 /// unpredictable; rare ties take a slow path.
 #[inline(always)]
 fn least_child(lines: &[CacheLine], end: usize, slot: usize) -> Option<(usize, Node)> {
+    // The root is slot 3 and its children are line 1, so those of any slot are line `slot - 2`.
     let line = slot.wrapping_sub(2);
     let start = line.wrapping_mul(ARITY);
     let CacheLine(nodes) = lines.get(line)?;

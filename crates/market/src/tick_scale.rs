@@ -30,7 +30,6 @@ const INDEX_BITS: u32 = 32;
 /// A distance between nodes has this many more bits than a residual, at the anchor.
 const DISTANCE_BITS: u32 = UNIT_BITS + INDEX_BITS - LN_BITS;
 
-/// The bucket of a rate.
 #[inline(always)]
 pub(crate) const fn bucket(x: u32) -> u32 {
     x / X_PER_BUCKET

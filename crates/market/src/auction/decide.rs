@@ -1,4 +1,6 @@
 //! Winner selection and pricing for one slot or k slots.
+//!
+//! [`Auction`] defines keys, `tick_scale` the anchor, and `heap_overflow_set` far bidders.
 
 use alloc::vec::Vec;
 
