@@ -1,4 +1,4 @@
-//! The agent's event loop.
+//! The event loop of the guest's init process, which serves the host's frames (see `frame`).
 
 use std::convert::Infallible;
 use std::io;

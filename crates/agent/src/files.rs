@@ -1,5 +1,6 @@
-//! Mounts the host's directories in the guest and sends the changes back.
+//! Mounts the host's directories (*shares*) in the guest and sends the changes back.
 //!
+//! A share is an overlay of the host's read-only copy (the *base*) and a writable upper layer.
 //! `maxwell.runtimes.vm.files` is the host side and documents the stream format.
 
 mod changes;

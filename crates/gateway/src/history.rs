@@ -177,6 +177,7 @@ impl<'a> Scanner<'a> {
             text.first().is_none_or(|first| initials >> (first % 64) & 1 != 0)
                 && self.words.contains(&text)
         } else {
+            // Escapes could spell one of `words`, unless the text is too long or has a space.
             text.len() <= WORD_BYTES_MAX * ESCAPE_BYTES && !text.contains(&b' ')
         };
         Some(text)

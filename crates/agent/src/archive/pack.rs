@@ -38,7 +38,7 @@ pub(super) fn pack(path: &Path, source: Source, output: impl Write) -> io::Resul
     }
     let mut names = path.as_os_str().as_bytes().rsplit(|&byte| byte == b'/');
     let name = names.find(|name| !name.is_empty()).filter(|name| name != b"..").unwrap_or(b".");
-    // An HTTP response can explain a failure only before its first byte.
+    // Check access first: an HTTP response can explain a failure only before its first byte.
     walk(path, name, &status, &mut |path, _, status| {
         Ok(if status.is_file() { access(path, AccessFlags::R_OK) } else { Ok(()) }?)
     })?;
