@@ -45,6 +45,9 @@ _PROXY_VARIABLES: Final = (
     *("http_proxy", "https_proxy", "no_proxy"),
     *("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"),
 )
+# A RUN step runs the next four scripts. `_SELECT_GATEWAY` lists the variables to hide,
+# `_MOVE_TO_ARGUMENTS` unsets them and passes them on as arguments, `_ANY_SHELL` starts a new shell
+# with the script in `$0`, and there `_EXPORT_ARGUMENTS` sets them again.
 _ANY_SHELL: Final = (
     '[ -x /bin/bash ] && exec /bin/bash -l -c "$0" /bin/bash "$@"; '
     'exec /bin/sh -c "$0" /bin/sh "$@"'

@@ -158,6 +158,8 @@ class Builder:
                 env=settings.env, description=description, config=config, template=template
             )
 
+        # USER and WORKDIR are mere settings, and an inherited start command is tried again only if
+        # a real command may have broken it.
         has_commands = not all(task.action.is_setting for task in tasks)
         has_start = bool(info.start_command or info.ready_command)
         tries_start = has_start and bool(

@@ -102,6 +102,9 @@ class Callers:
     async def authorize(self, request: Request, caller: Caller) -> None:
         """Applies the limits of a job's key, and hands over a sandbox whose job has ended.
 
+        A job may use its own sandboxes. A trusted job (see `JobKey`) may also use the others of
+        its grant, but may only read or connect to those that another job owns.
+
         Raises:
             E2bError: the key does not permit the request.
         """

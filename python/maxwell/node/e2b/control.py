@@ -43,6 +43,8 @@ ENVD_VERSION: Final = "0.6.4"
 """The version of E2B's guest daemon whose features the endpoint has. SDKs check it."""
 PAGE_MAX: Final = 100
 _NO_MEMORY: Final = "a pause or resumption without memory (keep_memory=False)"
+# Prints the CPU time and the uptime, twice; memory and file cache; the disk's block size, blocks
+# and free blocks. `sample_metrics` reads these nine numbers.
 _METRICS_SCRIPT: Final = (
     "cd /sys/fs/cgroup/command && cpu() { read _ used < cpu.stat; read up _ < /proc/uptime; "
     "echo $used ${up%.*}${up#*.}; } && cpu && sleep 0.25 && cpu && cat memory.current && "

@@ -27,7 +27,8 @@ def with_sandbox_access(
 ) -> ProcessConfig:
     """Implements `Launch.extend_config` for the endpoint at `url`.
 
-    The private node of `maxwell run --sandboxes` also replaces the variables of another service.
+    A job whose variables point to another service keeps them, except on the private node of
+    `maxwell run --sandboxes`. They count as this node's if it can open the key, or has the URL.
     """
     if config.sandbox or (config.is_tenant and not config.tenant_grant):
         return config

@@ -59,6 +59,7 @@ def read_rules(rules: NetworkRules, permitted: Sequence[str]) -> api.Network:
 
 
 def _overlaps(rule: Rule, host: str) -> bool:
+    """Returns whether a client's rule, a name or an IP network, may include a permitted host."""
     if isinstance(rule, str):
         return matches_host(rule, host) or matches_host(host, rule)
     if parse_ip(host) is not None:

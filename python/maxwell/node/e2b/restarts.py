@@ -43,6 +43,7 @@ async def ensure_running(sandbox: Sandbox, *, as_holder: bool = False) -> None:
             if error.node_code != "MX2002":  # After a failed restore, it starts from its disk.
                 raise
         sandbox = await require_unstopped(sandbox)
+    # A VM that has started and never restarted still has its processes. Check any other.
     if not sandbox.job.restarts and sandbox.job.vm_state:
         return
     if (task := _preparing.get(sandbox.id)) is None or task.done():
@@ -71,6 +72,7 @@ async def require_unstopped(sandbox: Sandbox) -> Sandbox:
 
 
 async def _prepare(sandbox: Sandbox) -> None:
+    """Repeats `prepare_guest` after a restart, unless `_MARK` shows that this was done."""
     path, record = f"{sandbox.path}/files/data", sandbox.record
     try:
         (await sandbox.node.open("GET", path, query=_MARK)).close()

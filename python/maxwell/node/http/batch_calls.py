@@ -1,7 +1,9 @@
 """Lists the model calls, or their requests and replies, of all tasks of a batch.
 
 Every read goes through the route that a client's own request would reach, so that grants and the
-routing in a cluster apply to it.
+routing in a cluster apply to it. A task has one log for each of its processes. Its latest job is
+read by name, and earlier ones by result ID or by task and pid. A log's *owner* is the job or batch
+in that route's path. A `CallGap` tells the client of anything that could not be read.
 """
 
 from __future__ import annotations

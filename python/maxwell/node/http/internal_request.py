@@ -24,6 +24,9 @@ _handlers: Final[set[asyncio.Task[None]]] = set()
 class InternalRequest:
     """One request and its response. The creator must call `close`.
 
+    The application runs as a task. `_incoming` and `_outgoing` each hold one ASGI message, to or
+    from it, and a writer waits until its last one was taken. `_changed` wakes both sides.
+
     Attributes:
         headers: those of the response, once `status` has returned.
     """

@@ -2,6 +2,9 @@
 
 Only client requests use aliases. The engine and cluster peers require exact names, so that they
 never mistake a tenant's job for one of the operator's.
+
+A request is first served under its own name. If that job is unknown, the 404 is held back, and the
+request is replayed under the full name that the alias resolves to.
 """
 
 from __future__ import annotations

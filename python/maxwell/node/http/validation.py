@@ -494,7 +494,10 @@ def _priced(fleet: FleetConfig) -> FleetConfig:
 
 
 def _with_default_account(fleet: FleetConfig) -> FleetConfig:
-    """Replaces implicit per-process accounts with the node's default account."""
+    """Replaces implicit per-process accounts with the node's default account.
+
+    An account counts as implicit if it has only the name and the funds of its single process.
+    """
     users = Counter(process.account for process in fleet.processes)
     opening = {process.name: process.funds_uj for process in fleet.processes}
     own = {

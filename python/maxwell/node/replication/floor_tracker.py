@@ -34,6 +34,10 @@ class FloorTracker:
 
     After a restart, the ledger may be ahead of its replica, so model calls rely only on stored
     floors. An offline node stores all. Otherwise it stores those that pinned jobs and keys use.
+
+    `current` is for `OfflineGuard` to pause jobs, and `for_calls` is for admitting model calls. The
+    latter is higher by the funds that were released here: an earlier replica still shows them as
+    held, so an adopter could release and spend them too.
     """
 
     def __init__(self, table: Table[str, dict[str, Floor]]) -> None:
@@ -58,7 +62,7 @@ class FloorTracker:
         """Those that the latest export includes, but older versions may not."""
 
     def start(self, rows: Rows) -> None:
-        """Assumes that `rows` are the replica. Without rows, the node has no shares."""
+        """Starts from `rows` as the replica. Without rows, this node may spend nothing offline."""
         self._latest = with_changes(Replica(), _relevant(rows))
         if not rows:
             self._earlier, self._recovered = {}, {}
@@ -111,7 +115,7 @@ class FloorTracker:
         self._refresh(self._kept)
 
     def on_import(self) -> None:
-        """Ends the shares of calls until a ledger that was merged has been replicated."""
+        """Leaves calls no offline share until the ledger, which was just merged, is replicated."""
         self._recovered = {}
         self._refresh(self._used)
 
@@ -160,6 +164,7 @@ def _highest(
 
 
 def _higher(first: dict[str, Floor], second: dict[str, Floor]) -> dict[str, Floor]:
+    """Takes the higher of each floor. A name that either lacks has no share, and is dropped."""
     return {name: floor.at_least(second[name]) for name, floor in first.items() if name in second}
 
 

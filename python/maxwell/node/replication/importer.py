@@ -112,6 +112,8 @@ class LedgerImporter:
         """Continues their portable batches, and reports the pinned work of `source` as lost."""
         now = self._engine.clock.source.utc_now()
         for name, template in ours.batches.items():
+            # Both sides knew this batch. Keep our cancellation if they still run it, and drop the
+            # batch if they have neither it nor its result.
             if template.is_portable and template.is_same_batch(base.batches.get(name)):
                 result = theirs.results.get(name)
                 if template.is_same_batch(theirs.batches.get(name)):
@@ -161,6 +163,7 @@ class LedgerImporter:
             indexes = their[name] | our[name] if is_same_batch else their[name]
             for index in indexes:
                 charges = their[name].get(index, {})
+                # Keep the new charges of our own processes, whose keys are numbers, not share IDs.
                 added = our[name].get(index, {}).items() - old[name].get(index, {}).items()
                 own = {
                     pid: used

@@ -81,7 +81,7 @@ def merged_total(batch: str, base: Replica, ours: Replica, theirs: Replica) -> i
 
 
 def _is_reservation(name: str, row: GrantRow, ours: Replica) -> bool:
-    """Does not rely on `row.shares`, which a reservation lacks until it has been converted."""
+    """Returns whether a grant is a reservation. One in the old format has no `shares` to go by."""
     return row.holder == HOLDER and not ours.allowances.get(name, Allowance()).drawn_uj
 
 
@@ -93,6 +93,7 @@ def _merge_grants(merged: Replica, base: Replica, ours: Replica, theirs: Replica
     for name, row in (ours.grants | theirs.grants).items():
         if not _is_reservation(name, row, ours):
             if name in ours.grants or name not in base.grants:
+                # Their `floor_credits` apply only if they have changed them.
                 floor = row.floor_credits  # None if an old replica lacks it.
                 if floor in (None, base.grants.get(name, row).floor_credits):
                     floor = ours.grants.get(name, row).floor_credits
@@ -133,6 +134,7 @@ def _merge_balances(merged: Replica, base: Replica, ours: Replica, theirs: Repli
     totals = Counter(ours.balances)
     totals.update(theirs.balances)
     totals.subtract(base.balances)
+    # Refund the bills that only we have paid, because their senders repeat them.
     for key, row in ours.billed.items():
         replicated = base.billed.get(key, UsageRow())
         totals[split_usage_key(key)[1]] += row.paid_credits - replicated.paid_credits
@@ -145,6 +147,7 @@ def _merge_balances(merged: Replica, base: Replica, ours: Replica, theirs: Repli
                 merged.balances[name] = theirs.balances[name]
             elif total < 0:
                 overdrawn.add(name)
+        # An overdraft, or the rest of an ended grant, passes to the payer.
         totals[grant.payer] += total - merged.balances.get(name, 0)
     for name in merged.accounts:
         merged.balances[name] = max(0, totals[name])

@@ -191,6 +191,7 @@ class LedgerService:
         now_s = self._clock.monotonic_s()
         if now_s - self._guarded_s < GUARD_INTERVAL_S:
             return
+        # A replicated ledger counts as offline unless it is connected and no change has stalled.
         offline = {home for home, holding in self._holdings.items() if holding.term}
         if now_s - (self._exported_s or self._changed_s or now_s) < STALL_S:
             offline.difference_update(self._connected_homes())
@@ -302,6 +303,8 @@ class LedgerService:
         self._set_extras(home, extras)
 
     def _drop(self, home: str) -> dict[str, Rows]:
+        """Gives up a ledger and returns its rows, or nothing while its jobs are still ending."""
+
         def is_paid_by_home(account: str) -> bool:
             return self._exporter.home_of(account) == home
 

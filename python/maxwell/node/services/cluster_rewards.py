@@ -3,7 +3,8 @@
 Three nodes may be involved. The job's node forwards its output lines. The reward's *owner* node
 *verifies* them, so that no result is paid twice. The node with the job's account *pays*, and the
 job's node then *advances* those earnings to the running process. A repeated request has the same
-`batch` ID, and gets the stored answer.
+`batch` ID, and gets the stored answer. `_rewards` are the configured rewards that pay per result.
+The others, for predictions and proofs, are `_pinned`: their jobs must run on the reward's owner.
 """
 
 from __future__ import annotations
@@ -244,6 +245,7 @@ class ClusterRewardService:
 
 
 def _fingerprint(config: RewardConfig) -> str:
+    """Identifies a reward across nodes. It is empty if each node can verify it alone."""
     if config.resolver == "regex" and not is_ratio_scored(config.resolver, config.options):
         return ""  # It pays each job for improving on its own best value.
     text = json.dumps([config.name, config.resolver, config.options], sort_keys=True, default=str)

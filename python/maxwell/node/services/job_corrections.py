@@ -1,7 +1,8 @@
 """Corrects every record of a job that includes the bill of one of its lost processes.
 
 A process hands its usage on to the next one of its job (see `Job`), so that bill may have several
-copies: in the history of exits, and in the job's active process.
+copies: in the history of exits, and in the job's active process. Each copy is corrected as part of
+its own attempt if it continues the lost one, as a judge does, and otherwise as earlier usage.
 """
 
 from __future__ import annotations

@@ -41,6 +41,7 @@ class JobRecordings:
             return ()  # A service has no work to finish, and wants fresh replies.
         attempts = entry.job.attempts
         own = [Recording(self._path(pid), is_borrowed=False) for pid in attempts.interrupted_pids]
+        # A task's earlier jobs count only until this job restarts for a failure of its own.
         has_failed_before = entry.job.restarts > attempts.interruptions
         return (*(() if has_failed_before else self._of_task(entry)), *own)
 

@@ -1,4 +1,10 @@
-"""The daemon's journal: sends process output to log files and events to the audit log."""
+"""The daemon's journal: sends process output to log files and events to the audit log.
+
+A judged job's or a task's stdout is its *answer*, and must be logged whole or the job fails. Its
+stderr and its judge's output go to the same log, but only their beginnings and ends; see
+`storage.attempt_log`. `entry.judge.output` is set while the judge runs. A job with `kept` only
+judges an earlier attempt, so each of its logs begins with a copy of that attempt's.
+"""
 
 from __future__ import annotations
 
@@ -264,7 +270,7 @@ class DaemonJournal(Journal):
         return length is not None
 
     def _warn_of_gap(self, t_ns: int, entry: ProcessEntry, log: str, why: str) -> None:
-        """The log itself gets a note only if a later write succeeds."""
+        """Warns of a failed write, since the log itself gets a note only if a later one works."""
         self.warn(t_ns, f"{entry.name}: {why}")
         if (warning := f"its {log} is incomplete: {why}") not in entry.warnings:
             entry.warnings.append(warning)

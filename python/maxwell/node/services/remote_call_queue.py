@@ -3,6 +3,10 @@
 The job's node sends *reports*, which ask for calls and may ask for a *lease*: an amount within
 which the job calls without asking. A *runaway* is a task that has cost so much that its calls
 wait while other batches need the account's daily dollars.
+
+For each report, `RemoteCallManager` calls `update` and then `answer`. An ask waits in `calls` until
+it is decided, and its answer stays in `_amounts` until a report no longer has that ask. An approved
+call is from then on part of `_reported`, the amount that the job's node says it holds.
 """
 
 from __future__ import annotations
@@ -51,7 +55,7 @@ class _Funds:
         room = self._room()
         return room and max(0, room)
 
-    free = left = ceiling = room
+    free = left = ceiling = room  # `Funds` tells these apart, but the ledger gives one figure.
 
     @property
     def source(self) -> Self:
@@ -202,7 +206,7 @@ class RemoteCallQueue(PurseOwner):
         self._scheduler.track(self)
 
     def answer(self, used: CallUsage, wanted: Amount | None) -> CallAnswer:
-        """Returns the answer to the latest report, given the calls that are paid for."""
+        """Decides on calls and the `wanted` lease, and answers. `used` is already paid for."""
         self.serve()
         lease = wanted and self._lease(wanted)
         counted = used.cost_microusd + self.held.cost_microusd

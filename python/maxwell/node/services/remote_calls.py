@@ -7,7 +7,8 @@ the account's rows: a node that takes over the ledger derives the holds again, s
 releases one twice.
 
 Reports state totals, so repeats are harmless. An attempt's sandboxes report as `SHARE/PID`, and
-its final bill includes them.
+its final bill includes them. If an attempt falls silent, what it holds is *written off*: charged as
+unconfirmed, with `lost_day` set in its row. A later report or bill undoes that.
 """
 
 from __future__ import annotations
@@ -141,7 +142,7 @@ class RemoteCallManager:
 
     @contextmanager
     def one_posting(self) -> Generator[None]:
-        """Adds a group of reports to each account's usage at once. Limits count each in turn."""
+        """Updates daily usage once per account at the block's end. Limits are updated at once."""
         unposted = self._unposted = {}
         try:
             yield
@@ -220,6 +221,7 @@ class RemoteCallManager:
             self.on_released(before.payer, before.batch, released)
 
     def _attribute(self, share: str, row: RemoteCallsRow) -> None:
+        """Passes a row's usage, including any write-off, to its batch as the charge of its task."""
         calls = row.used.calls + (0 if row.lost_day is None else row.in_flight)
         cost = row.charged_microusd
         confirmed = row.used.cost_microusd - row.used.unconfirmed_microusd

@@ -1,5 +1,6 @@
 """Reserves credits for attempts that run on other nodes, and pays their bills.
 
+This is the paying node's side; the requests come from `maxwell.cluster`, here or on a peer.
 A *reservation* is a grant, without a token or an expiry, that covers a range of attempts. Each
 attempt has a *share* of it, named `ID.k`, which passes through these steps:
 
@@ -118,7 +119,8 @@ class ReservationManager:
         self._require_home(request.home)
         full_reports = [one for one in request.reports if isinstance(one, CallReport)]
         renewals = [one for one in request.reports if isinstance(one, Renewal)]
-        # Full reports go first, because a call that must wait ends the other leases.
+        # A `Renewal` asks only to keep a lease: funds within which an attempt calls unasked.
+        # Full reports go first, because no lease is renewed while a call waits for its funds.
         with self._calls.one_posting():
             decisions = deque(self._answer(report) for report in full_reports)
         renewed = self._calls.renew(renewals)
@@ -145,7 +147,7 @@ class ReservationManager:
         self._gpu_uj = {share: uj for share, uj in self._gpu_uj.items() if self._find(share)}
 
     def _require_home(self, home: str) -> None:
-        """Raises unless this node holds a home's accounts. Else its shares would seem settled."""
+        """Raises if this node lacks a home's accounts, whose shares would all seem settled."""
         self._accounts.require(join_account(DEFAULT_ACCOUNT, home))
 
     def _list(self, home: str) -> dict[str, int]:
@@ -178,7 +180,10 @@ class ReservationManager:
         return {id_ + suffix: credits for suffix, credits in shares.items()}
 
     def _affordable_shares(self, payer: str, request: Reserve) -> int:
-        """Returns how many shares to open: the required ones that fit, and then some ahead."""
+        """Returns how many shares to open: as many of `count` as fit, and up to `ahead` more.
+
+        It opens more only while all the payer's shares stay within a tenth of its spare balance.
+        """
         credits_each = max(1, request.credits)
         spare = self._ledger.balance(payer) - request.keep_credits
         required = max(1, min(request.count, spare // credits_each))
@@ -200,9 +205,10 @@ class ReservationManager:
             self._cover_gpus(request.grant, payer, request.gpu_uj, request.starting_gpus)
         reserved, required = reservation.shares[suffix], request.required_credits
         missing = max(0, required - reserved)
+        # This tops up a payer that has only a dollar limit, and returns any payer's free balance.
         free = self._economy.cover(payer, missing)
         has_income = self._economy.has_income(payer)
-        if has_income and free < missing:  # The first job to ask would take all income.
+        if has_income and free < missing:  # Divide it, or the first to ask takes all income.
             free //= self._grants.share_count(payer)
         available = reserved + free
         spare = max(0, available - required)
@@ -227,11 +233,14 @@ class ReservationManager:
             bill.call_credits,
             *bill.call_counts,
         )
+        # Without a reported exit, the final usage is unknown, so all that calls hold is charged.
         self._calls.finish(bill.grant, payer, calls if used.ended else None)
         del self._gpu_uj[bill.grant]
         self._close(share)
         charged = max(0, min(bill.credits, self._ledger.balance(payer)))
+        # The energy was used on another node, so the payment just leaves this ledger.
         self._ledger.expire(payer, charged)
+        # A payer with only a dollar limit returns the excess to the account that funds it.
         self._ledger.dollar_payers.release(payer, BALANCE_MIN)
         # `finish` has recorded the calls.
         used = replace(used, model_calls=0, model_cost_microusd=0, unconfirmed_microusd=0)
@@ -249,8 +258,11 @@ class ReservationManager:
             self._grants.close(account)
 
     def _cover_gpus(self, share: str, payer: str, total_uj: int, cards: int = 0) -> None:
-        """Passes on the GPU energy that a share has used since its last report."""
-        # The previous boot may have covered an unknown share's total already.
+        """Reports a share's new GPU energy, for which a default power cap mints credits.
+
+        `total_uj` is cumulative. `cards` is the number of GPUs with which the attempt is starting.
+        """
+        # A share from the previous boot starts at its total, which may have been minted then.
         before_uj = self._gpu_uj.get(share, total_uj)
         self._gpu_uj[share] = max(before_uj, total_uj)
         self._economy.cover_gpus(payer, self._gpu_uj[share] - before_uj, cards=cards)
@@ -261,6 +273,7 @@ class ReservationManager:
         reservation = self._grants.rows.get(account)
         if reservation is None or self._ledger.grants[account].is_revoked:
             return None
+        # A reservation in the old format is a plain grant without shares, so convert it.
         if not (suffix or reservation.is_reservation) and reservation.holder == HOLDER:
             reservation = as_reservation(reservation, account, self._ledger)
             self._grants.update(account, reservation)

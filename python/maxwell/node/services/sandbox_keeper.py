@@ -2,6 +2,9 @@
 
 When its VM ends for another reason, a new process continues the job from that disk. If that cannot
 run, the sandbox is *stopped*: paused and pending, so that it pays nothing until it is resumed.
+
+At each exit, `settle` decides whether the job goes on, and `carry_on` creates its next process. A
+*checkpoint* has the VM's memory, so the guest's processes continue. Without one, it boots again.
 """
 
 from __future__ import annotations
@@ -133,7 +136,10 @@ class SandboxKeeper:
         self._kill(entry, ExitStatus("lost", "start_failed", reason))
 
     def settle(self, entry: ProcessEntry) -> bool:
-        """Returns True if an exited process needs `carry_on`, and otherwise gives up its disk."""
+        """Returns True if an exited process needs `carry_on`, and otherwise gives up its disk.
+
+        After a deliberate end, the disk is deleted. Otherwise it is left for `maxwell recover`.
+        """
         vm, status = entry.vm, entry.exit_status
         if entry.config.sandbox is None or vm is None or status is None:
             return False
@@ -142,7 +148,7 @@ class SandboxKeeper:
 
         self._kept_until_s.pop(entry, None)
         vm.is_preserved &= entry.job.kill_reason is None
-        # A client of the node API can give a sandbox its own command, which ends it.
+        # E2B's sandboxes run the agent's `idle`. If any other command exits, its sandbox is done.
         is_done = status.cause in _COMMAND_CAUSES and entry.config.command[1:] != ("idle",)
         if entry.job.kill_reason is None and (
             vm.is_preserved or (_has_files(entry) and not is_done)
@@ -192,6 +198,7 @@ class SandboxKeeper:
         return new
 
     def _handle_failure(self, entry: ProcessEntry) -> None:
+        """Drops an unusable checkpoint, and stops the sandbox if a restart would not help."""
         vm, status = entry.vm, entry.exit_status
         assert vm is not None
         assert status is not None

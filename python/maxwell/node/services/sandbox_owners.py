@@ -5,6 +5,9 @@ exit waits until its sandboxes have ended or left (`LastReplies`), so that its b
 
 A sandbox is killed with its job, unless it `stays`, is paused or pauses at its timeout. It then
 outlives the job without an owner, until another job with the same payer connects to it.
+
+A sandbox that names a job is `_unmatched` until `match` finds that job's process, then `_owned`,
+and `_ending` once the job is over. `poll` then clears its owner, unless it has been killed.
 """
 
 from __future__ import annotations
@@ -90,7 +93,7 @@ class SandboxOwners:
             self.match(lambda _name: True)
 
     def use(self, request: UseSandbox) -> None:
-        """Handles a request; raises `NodeError` (MX2002) if its job is not running."""
+        """Gives an ownerless sandbox to a client; raises MX2002 if the client's job has ended."""
         owner = self._find(request.job, request.registered_s)
         if request.job and (owner is None or is_over(owner)):
             raise _not_running(request.job)
@@ -113,7 +116,7 @@ class SandboxOwners:
             self._assign(entry, owner, may_call_models=needed <= offered)
 
     def on_exit(self, entry: ProcessEntry) -> None:
-        """Completes the bill of a process that has exited, or that of its job."""
+        """Detaches an exited job's sandboxes, or an exited sandbox, which completes the bill."""
         for sandbox in list(entry.sandboxes.active):
             self._detach(sandbox)
             self._unmatched[sandbox] = False  # The job's judge may follow.
@@ -156,6 +159,7 @@ class SandboxOwners:
                     self._assign(entry, None, may_call_models=False)
 
     def _end(self, entry: ProcessEntry, *, may_run: bool) -> None:
+        """Leaves running a sandbox that `stays` and `may_run`, and pauses or kills any other."""
         sandbox = entry.config.sandbox
         if sandbox is None or entry in self._ending or entry.exit_status or entry.kill_status:
             return

@@ -107,6 +107,7 @@ class Checkpoints(UsageStore):
             self._persistent.save_process_later(entry, self._engine.clock, is_binding=False)
             self._engine.journal.flush()
             return
+        # Either of the first two is written when `is_committed` or a message to a client needs it.
         if (is_reservation or is_refund) and is_limited and self._fits_redo_log(entry):
             self._persistent.save_calls_later(entry, self._engine.clock)
         elif is_reservation or (is_refund and is_limited):
@@ -116,6 +117,7 @@ class Checkpoints(UsageStore):
         if self.is_member and not is_reservation:
             self._usage.count([entry])
         if entry.job.replicates_usage or entry.job.epoch:
+            # A call awaits the cluster's copy, unless the paying node stores its task's charges.
             is_stored_by_payer = entry.config.home_account and entry.config.cluster_batch
             is_awaited = entry.job.replicates_usage or not is_stored_by_payer
             replica = self._replicas.get(entry.number)
@@ -143,7 +145,11 @@ class Checkpoints(UsageStore):
         return _model_usage(entry.bill.worst_usage).beyond(replica.covered) == NOTHING
 
     def object_owner(self, config: ProcessConfig) -> ObjectOwner | None:
-        """A holder's name spans its grants. The operator's `spend_limit` blocks are one holder."""
+        """Returns the owner of the objects, such as files, that a job stores at a provider.
+
+        That is the holder's name, across its grants, or the grant if the holder is unnamed. The
+        operator's `spend_limit` blocks, whose holders are `python-PID`, count as one.
+        """
         is_local = not (config.is_key or config.is_tenant)
         if is_local and config.holder == HOLDER:
             return None
@@ -262,6 +268,7 @@ class Checkpoints(UsageStore):
 
 
 def _is_billed_by_ledger(entry: ProcessEntry) -> bool:
+    """Returns whether a job is a cluster's task without a limit that a restart must carry over."""
     config = entry.config
     has_spend_max = config.spend_max_microusd not in (None, entry.call_status.remote_total_microusd)
     has_limit = has_spend_max or config.energy_max_uj is not None

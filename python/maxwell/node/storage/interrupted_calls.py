@@ -49,7 +49,7 @@ class InterruptedCall(msgspec.Struct, frozen=True):
         return Amount(self.paid_credits, self.step.amount.cost_microusd)
 
     def refund_credits(self, settled: CallRecord) -> int:
-        """Energy beyond the reservation is counted, but not charged."""
+        """Returns the credits paid for unused energy. Use beyond the reservation is not charged."""
         used_uj = max(0, settled.used.energy_uj - settled.prepaid_uj)
         return max(0, self.paid_credits - used_uj)
 

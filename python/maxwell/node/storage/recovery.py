@@ -322,7 +322,11 @@ def _gpu_charges(row: LeaseRow) -> GpuCharges | None:
 def _charge_calls_in_flight(
     ledger: Ledger, leases: dict[int, LeaseRow], rows: dict[int, ProcessRow]
 ) -> None:
-    """Puts the credits that accounts had reserved for model calls on the callers' bills."""
+    """Puts the credits that accounts had reserved for model calls on the callers' bills.
+
+    The ledger has only their sum. It is divided by the callers' bills, first among those that
+    certainly pay for the energy of calls.
+    """
     unassigned = ledger.reserved_for_requests - sum(r.lease.requests_open for r in leases.values())
     callers = {pid: rows[lease.number] for pid, lease in leases.items() if lease.number in rows}
     paying = [

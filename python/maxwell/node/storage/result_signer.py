@@ -1,7 +1,9 @@
 """Signs a run's tasks, settings, results, exits and logs in the transaction that stores them.
 
 `maxwell.market.receipts.result_statement` has the format, and `maxwell.batch.runs.signed_results`
-checks it.
+checks it. In each commit, `_sign` appends the digests of the changed rows of `LARGE_TABLES`, of
+exits and of logs to a hash chain, the journal. It then signs a statement with the chain's end and
+one digest of all rows of `SMALL_TABLES`. `_next` is that statement until the commit succeeds.
 """
 
 from __future__ import annotations
@@ -102,7 +104,7 @@ class ResultSigner:
         store.after_commit(self._on_commit)
 
     def protect(self, redo: RedoLog) -> None:
-        """Authenticates the records between commits. A release that signed none did not."""
+        """Authenticates the redo log's records, and requires that once a commit has been signed."""
         key = self._signer.derive_key(b"maxwell redo log")
         redo.authenticate(key, is_required=self._committed is not None)
 
@@ -115,7 +117,7 @@ class ResultSigner:
         self._extended.clear()
 
     def _sign(self, database: sqlite3.Connection, staged: Mapping[str, Table[Any, Any]]) -> None:
-        """Can be repeated after a rollback, because the changes then stay staged."""
+        """Signs the open transaction. After a rollback it runs again, as changes stay staged."""
         self._update_small_rows(database, staged)
         changes = self._changes(database, staged)
         if (statement := self._committed) is None:
@@ -220,9 +222,10 @@ class ResultSigner:
 
 
 def _is_cheap_to_repeat(process: Process, logs: LogDigests) -> bool:
-    """Flushing each log of such jobs could take longer than the jobs, so that waits for a pack.
+    """Returns whether a job's log may stay unflushed until it is packed with others.
 
-    If a power failure comes first, a resume runs them again; see `without_lost_answer`.
+    A flush could take longer than the job. After a power failure, a resume runs the job again; see
+    `without_lost_answer`.
     """
     is_plain_success = process.cause == "exited" and process.exit_code == 0 and not process.judging
     has_only_output = logs.transcript == logs.calls == NO_LOG

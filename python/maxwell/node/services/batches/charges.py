@@ -81,6 +81,7 @@ class TaskCharges:
         _, index = split_member_name(lost.name)
         charges, key = self._tasks.charges(name, index), str(lost.number)
         difference = correction.difference
+        # A portable batch has a charge for each process. A local one has only its tasks' results.
         if key in charges:
             self._totals.correct(name, difference.cost_microusd)
             self.set_charges(

@@ -72,13 +72,13 @@ class CodeWatch:
         return not reason
 
     def before_judge(self, job: ProcessConfig) -> None:
-        """Takes up what a job's command has written."""
+        """Checks for edits that a job's command may have seen or made, before its judge starts."""
         self._note_agent_version(job)
         self._check_judge(job)
         self._judging.add(job.index)
 
     def checked_exit(self, job: ProcessConfig, exited: Process) -> Process:
-        """Returns a job's final status, without a verdict that an edited judge may have given."""
+        """Returns a job's final status. An edited judge loses its verdict, and stops the batch."""
         # A judge may have outlasted a restart of the node, which empties `_judging`.
         was_judged = job.index in self._judging or (exited.judging and exited.judging.has_verdict)
         if not was_judged and (exited.exit_code == 0 or had_fair_chance(job, exited)):
@@ -120,7 +120,7 @@ class CodeWatch:
         return all(core.result(index).judged_next is None for index in core.cursor.active)
 
     def _note_agent_version(self, job: ProcessConfig) -> None:
-        """Records an edit that a command may have seen, which has just left an answer."""
+        """Records an edit of the agent as a version, as the job's answer may have come from it."""
         core = self._core
         has_run_command = core.result(job.index).judged_next is None
         if has_run_command and (edits := self._agent_edits()) and (code := core.template.code):
@@ -132,6 +132,7 @@ class CodeWatch:
         return {} if code is None else self._edits(code.agent, None)
 
     def _check_judge(self, job: ProcessConfig | None) -> None:
+        """Accepts an edited judge if it is unused and no file is gone; else sets `_judge_edit`."""
         code = self._core.template.code
         if self._judge_edit or code is None or code.judge is None:
             return
@@ -189,7 +190,10 @@ class CodeWatch:
 def _is_work(path: str, code: TrackedCode, job: JobRequest) -> bool:
     """Returns whether a file that has changed is one that the jobs could have been told to write.
 
-    Nothing shows which process wrote it. Code that only imports a module does not spell its name.
+    Nothing shows which process wrote it, so this looks for its name. In another tracked Python
+    file, the name must end a string, as in `open("out/solution.py")`: an import would not spell it.
+    For a file of the judge, a mention in the command, a task's values or the agent's non-Python
+    files also counts, as does a change before the first verdict (`code.rewritten`).
     """
     name = rf"(?<![\w.-]){re.escape(os.path.basename(path))}"
     files = {*code.agent.files, *(code.judge.files if code.judge else ())} - {path}

@@ -44,6 +44,7 @@ def check_unused(
         check_work_is_kept(config, tasks)
     if base is None or tasks is None or not is_exclusive(tasks, is_judged=is_judged):
         return
+    # A run locks a directory's record while using it. For `{id}/src`, that of `{id}` counts too.
     varying, below = tasks.split_at_last_placeholder()
     suffixes = ["/".join(("", *below[:depth])) for depth in range(len(below) + 1)]
     template_of = cache(partial(tasks.for_attempt, config.escalate))

@@ -59,6 +59,7 @@ class GroupKillGuard:
             self._stopped_at_bytes = None
             return
         if self._stopped_at_bytes is not None:  # Only a further fall justifies another stop.
+            # It must halve while the last task may still be freeing memory, or later fall by 1/8.
             eighths = 4 if now_s < self._release_due_s else 7
             if free_bytes > self._stopped_at_bytes * eighths // 8:
                 return

@@ -2,6 +2,11 @@
 
 A batch is stored with its account, on that account's *home* node. While the home is down, another
 node *adopts* both from the replicated ledger, and gives them back when the home returns.
+
+An import, in either direction, calls `adopt` for each unfinished batch and `adopt_result` for each
+finished one. These discard stored results that may be outdated, and `adopt_tasks` then stores the
+replica's. A batch's *template* is its submission, and its *cursor* is its progress. Names can be
+reused, so the time of submission tells a batch from its namesakes.
 """
 
 from __future__ import annotations
@@ -51,16 +56,20 @@ class BatchTakeover:
         self._publish = publish
 
     def adopt(self, template: BatchTemplate, cursor: BatchCursor, spent_microusd: int = 0) -> str:
-        """Continues a portable batch from another node's state, and returns its name here."""
+        """Continues a portable batch from another node's state, and returns its name here.
+
+        `spent_microusd` is what counts against its total, including this node's calls in flight.
+        """
         name = template.config.name
         self._archive.forget(name)
         batch = self._registry.active.get(name)
         if batch is not None and not template.is_same_batch(batch.core.template):
-            # Another batch took the name while the home node was down.
+            # Another batch took the name while the home node was down. Use `NAME@HOME` instead.
             home = split_account(template.config.account).home or "home"
             config = replace(template.config, name=join_account(name, home))
             return self.adopt(replace(template, config=config), cursor, spent_microusd)
         if (limit := template.config.total_spend_max_microusd) is not None:
+            # `open` adds the calls in flight again.
             self._totals.open(name, limit, spent_microusd - self._totals.reserved_microusd(name))
         if batch is None:
             self._registry.insert(template, cursor)
@@ -69,20 +78,24 @@ class BatchTakeover:
         return name
 
     def _catch_up(self, batch: ActiveBatch, template: BatchTemplate, cursor: BatchCursor) -> None:
-        """Updates a batch that another node has held meanwhile."""
+        """Replaces this node's outdated copy of a batch that another node has held meanwhile."""
         known = batch.core.cursor
         if cursor.succeeded != known.succeeded or cursor.failed != known.failed:
-            self._tasks.forget(batch.name)  # The results of some tasks are missing.
+            self._tasks.forget(batch.name)  # It lacks the results of tasks that ended elsewhere.
         self._registry.replace_cursor(batch, cursor)
         our_total = batch.core.config.total_spend_max_microusd or 0
         their_total = template.config.total_spend_max_microusd or 0
         if our_total == their_total:
             self._registry.save(batch)
-        else:  # One of the two nodes has raised it.
+        else:  # A limit can only be raised, so the higher one is the newer.
             self._control.raise_total(batch.name, max(our_total, their_total))
 
     def adopt_result(self, status: api.Process) -> bool:
-        """Records that a batch has finished on another node, unless its name is in use here."""
+        """Records that a batch has finished on another node, unless a namesake here prevails.
+
+        That is an unfinished one, or a finished one that was submitted later. Returns whether the
+        caller should go on to store the batch's tasks.
+        """
         known = self._archive.statuses.get(status.name)
         if known is not None and known.submitted_at > status.submitted_at:
             return False
@@ -91,7 +104,7 @@ class BatchTakeover:
             self._archive.forget(status.name)
             self._archive.retain(replace(status, pid=self._processes.new_pid()))
         elif _describes(status, batch.core.template):
-            self._tasks.forget(status.name)  # The results of some tasks are missing.
+            self._tasks.forget(status.name)  # It lacks the results of tasks that ended elsewhere.
             self._registry.finish(batch, replace(status, pid=batch.number))
         return status.name in self._archive.statuses
 
@@ -103,7 +116,7 @@ class BatchTakeover:
         results: Mapping[int, TaskResult],
         provisional: Mapping[int, ProvisionalResult],
     ) -> None:
-        """Stores the task list and the results of a batch that was adopted."""
+        """Stores an adopted batch's task list and results; `archive` explains `provisional`."""
         batch = self._registry.active.get(name)
         if batch is None and name not in self._archive.statuses:
             return
