@@ -47,7 +47,10 @@ class ReusableTree:
         self._extract()
 
     def scan(self) -> set[str]:
-        """Returns the changed paths and their parents, without the contents of new directories."""
+        """Returns the changed paths and their parents, without the contents of new directories.
+
+        It also sets `changed`, unless the root directory was replaced or has other permissions.
+        """
         changed = {*self.members}
 
         def visit(directory: str, fd: int) -> None:

@@ -129,6 +129,10 @@ def patterns_below(patterns: Sequence[str], directory: str) -> tuple[str, ...]:
 
 
 def _descend(text: str, name: str) -> list[str]:
+    """Returns the patterns that stand for `text` inside the directory `name`.
+
+    `/a/b` becomes `/b` in `a`. A leading `**` may also match no name, so it can yield several.
+    """
     pattern = parse_pattern(text)
     if not pattern.is_anchored:
         return [text]
@@ -165,7 +169,10 @@ def parse_pattern(text: str) -> Pattern:
 
 
 def _translate(glob: bytes) -> bytes:
-    """Returns a regular expression for a path with a slash appended."""
+    r"""Returns a regular expression for a path with a slash appended.
+
+    For `**/a/*.py`, that is `(?:[^/]++/)*(?>a/)(?>[^/]*\.py/)`. A *run* is the names between `**`.
+    """
     names = _split(glob)
     runs = [b""]
     for number, pieces in enumerate(names, 1):

@@ -136,6 +136,7 @@ def extract_changes(
     with source.open("rb") as file, tarfile.open(None, "r:", file) as archive, open_directory(root):
         after = _manifest(archive)
         missing = before.keys() - after.keys()
+        # A `.git` that an earlier delivery has extracted from this archive may be completed.
         for path in () if policy.continues_repositories else after:
             if os.path.basename(path) == ".git" and _is_extracted_from(after, root, path):
                 baseline.written[os.fsencode(path)] = Fingerprint(stat.S_IFDIR | stat.S_IRWXU)

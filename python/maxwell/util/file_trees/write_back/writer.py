@@ -7,6 +7,8 @@ is saved as `NAME.SUFFIX`.
 
 A *change set* is the changes up to a `commit`. The *baseline* has a `Fingerprint` of each entry
 that the job has received or sent, so a host entry that matches none was changed by someone else.
+In a *type change*, a file becomes a directory or the reverse. The new entry has a conflict name
+until `commit`, which then removes the old, *displaced* one and renames the new one.
 """
 
 from __future__ import annotations
@@ -211,6 +213,7 @@ class WriteBack:
         if not self.policy.applies_deletions:
             self._report_unapplied(self._deleted | displaced.keys())
         if not (is_complete and self.policy.applies_deletions):
+            # Skip the job's deletions, but still empty the directories that are being replaced.
             self._deleted = {below for path in displaced for below in self._unchanged_content(path)}
         for path in sorted(self._deleted - displaced.keys(), reverse=True):
             self._delete(path)

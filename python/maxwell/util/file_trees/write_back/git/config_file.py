@@ -24,6 +24,7 @@ _SYNTAX: Final = r"""(?xs)
   | \[(?P<section>[\w.-]++)(?P<subsection>[ \t]++"(?>[^"\\\n]|\\.)*+"?)?
   | (?P<key>[\w-]++)[ \t]*+(?:=(?P<value>(?>[^"\\\n#;]|\\.|"(?>[^"\\\n]|\\.)*+"?)*+))?
 """
+"""Matches a comment, a header such as `[remote "origin"`, or a key with an optional `= value`."""
 _ESCAPES: Final = {"\n": "", "n": "\n", "t": "\t", "b": "\b"}
 
 

@@ -54,6 +54,7 @@ def _check_entries(body: bytes, hash_bytes: int) -> int:
         prefix, at = _read_prefix(body, at, path) if is_compressed else (b"", at)
         end = body.index(b"\0", at)
         path = prefix + body[at:end]
+        # The flags have the path's length. The mask's own value means too long, and is refused.
         if not len(path) == flags & _LENGTH_MASK < _LENGTH_MASK or any(
             name in {"", ".", ".."} or fold(name) == ".git" for name in os.fsdecode(path).split("/")
         ):
@@ -64,6 +65,7 @@ def _check_entries(body: bytes, hash_bytes: int) -> int:
 
 def _read_prefix(body: bytes, at: int, previous: bytes) -> tuple[bytes, int]:
     """Returns the part of the previous path that a version 4 entry keeps, and the next offset."""
+    # The entry starts with the number of bytes to drop from that path, in git's varint encoding.
     removed = -1
     while (removed := (removed + 1) << 7 | body[at] & 0x7F) <= len(previous):
         at += 1
