@@ -224,7 +224,6 @@ class Engine(ABC):
             self.journal.receipts.open(self._fleet)
 
     def log_admitted(self, entry: ProcessEntry) -> None:
-        """Logs the `admitted` event of a process."""
         info = entry.admitted.info
         self.journal.event(
             "admitted",
@@ -240,7 +239,6 @@ class Engine(ABC):
     # Services for subsystems.
 
     def warn(self, text: str) -> None:
-        """Records a warning for the run report."""
         self.journal.warn(self.clock.elapsed_ns, text)
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
@@ -290,7 +288,6 @@ class Engine(ABC):
             self.processes.wake(entry)
 
     def broadcast(self, message: Message) -> None:
-        """Sends a control message to all worker processes."""
         self.scheduler.broadcast(message)
 
     # Event handling.

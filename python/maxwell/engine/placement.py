@@ -79,7 +79,7 @@ class Placement(Subsystem):
         self._waiting: dict[bool, OrderedDict[int, ProcessEntry]] = {
             has_tasks: OrderedDict() for has_tasks in (False, True)
         }
-        """The modules and the commands that wait at one of the host's limits, oldest first."""
+        """The modules (False) and commands (True) that wait at a host's limit, oldest first."""
         self._has_exits = False
         self._reported_shortages: set[str] = set()
         self.is_draining = False
@@ -115,7 +115,7 @@ class Placement(Subsystem):
                 if entry.exit_status is None:
                     self.place(entry)
                 if entry.exit_status is None and entry.number in queue:
-                    break
+                    break  # It still does not fit, and later ones must not overtake it.
                 queue.pop(entry.number, None)
         while self._gpus is not None and not self.is_draining and (entry := self._gpus.first()):
             self.place(entry)
@@ -146,7 +146,7 @@ class Placement(Subsystem):
 
     def _cells_with_room(self, entry: ProcessEntry, cells: list[Cell]) -> list[Cell]:
         """Returns the cells that a process fits on. If it has to wait, queues it and returns []."""
-        if not cell_descriptors(entry):
+        if not cell_descriptors(entry):  # Only a module that opens no file needs none.
             return cells
         queue = self._waiting[entry.capabilities.tasks > 0]
         first = next(iter(queue.values()), entry)

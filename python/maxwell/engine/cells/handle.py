@@ -147,7 +147,6 @@ class Cell:
         self.retry_send()
 
     def retry_send(self) -> None:
-        """Retries sending buffered data."""
         if self._outgoing:
             self._send(b"")
 
@@ -232,7 +231,6 @@ class Cell:
         return "; ".join(part for part in parts if part)
 
     def kill(self) -> None:
-        """Sends SIGKILL to the worker process."""
         self._process.kill()
 
     def send_signal(self, number: int) -> None:

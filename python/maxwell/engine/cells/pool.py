@@ -276,7 +276,6 @@ class CellPool:
         return [report for reports in last.values() for report in reports]
 
     def send_signal(self, number: int) -> None:
-        """Sends a signal to all worker processes."""
         for cell in self.cells:
             cell.send_signal(number)
 

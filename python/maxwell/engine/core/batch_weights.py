@@ -52,7 +52,7 @@ class _Limit(NamedTuple):
 
 
 class BatchPatience:
-    """The limits of the batches in which a client has given up on a call that had yielded."""
+    """Limits how long a batch's calls wait for better batches, once a client has timed out."""
 
     def __init__(self) -> None:
         self._limits: dict[str, _Limit] = {}
@@ -63,7 +63,7 @@ class BatchPatience:
         return None if limit is None else limit.patience_ms
 
     def on_given_up(self, batch: str, waited_ns: int, now_ns: int) -> None:
-        """Takes the wait for the client's timeout. If even that was too lax, no call may wait."""
+        """Allows a fraction of the failed wait, or none if the call began under such a limit."""
         patience_ms = waited_ns // (PATIENCE_DIVISOR * NS_PER_MS)
         limit = self._limits.get(batch, _Limit(patience_ms, now_ns))
         was_limited = now_ns - waited_ns > limit.learnt_ns

@@ -57,7 +57,6 @@ class RunClock:
         self.run_ns = self.elapsed_ns - (paused_ns - self._paused_before_ns)
 
     def set(self, elapsed_ns: int) -> None:
-        """Sets the current virtual time."""
         assert self.is_virtual, "only a virtual clock can be set"
         self.elapsed_ns = self.run_ns = elapsed_ns
 

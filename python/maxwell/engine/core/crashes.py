@@ -27,6 +27,7 @@ _CRASHES: Final = tuple(
     (re.compile(pattern, re.MULTILINE | re.ASCII), words)
     for pattern, words in (
         (rf'^  File "[^"\n]*", line \d.*\n(?:  .*\n)*{_NAME}(?::|$)', "{}"),  # Python
+        # Node.js: `TypeError: ...`, then frames such as `    at f`, then `Node.js v22`.
         (rf"^{_NAME}(?: \[\w+\])?: .*\n(?=(?:.*\n){{0,60}}Node\.js v\d)(?:.*\n)*?    at ", "{}"),
         (rf'^Exception in thread "[^"\n]*" {_NAME}', "{}"),  # Java
         (rf"^\S+:\d+:in .* \({_NAME}\)$", "{}"),  # Ruby
@@ -70,6 +71,7 @@ _MISSING_VARIABLE: Final = re.compile(
     r"|(?-i:[A-Z]_[A-Z\d]+) (?:is )?not set",
     re.IGNORECASE,
 )
+"""Such as `KEY: unbound variable`, `Missing environment variable KEY` or `API_KEY is not set`."""
 _ADVICE: Final = re.compile(r"warn|consider|explicitly|disabl|default|fall\w* ?back", re.IGNORECASE)
 """A library's remark on an optional variable may be the last line before an unrelated failure."""
 _KINDS: Final[tuple[tuple[re.Pattern[str], ErrorKind], ...]] = (
@@ -189,7 +191,11 @@ def _kind(line: str, output: str, exit_code: int, answer: str, *, is_crash: bool
 
 
 def _judges_kind(line: str, answer: str, keys: Sequence[str], *, is_cut: bool) -> ErrorKind:
-    """Tells a judge's failure to read the answer from one to read its key. Empty if unclear."""
+    """Tells a judge's failure to read the answer from one to read its key. Empty if unclear.
+
+    Python quotes the value, as in `ValueError: could not convert string to float: 'abc'`. If that
+    is from the answer, the kind is `answer`. If it is a key or from elsewhere, it is `setup`.
+    """
     name, _, message = line.partition(": ")
     if name.endswith("JSONDecodeError"):
         return "crash" if _is_json(answer) else ""

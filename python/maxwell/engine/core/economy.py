@@ -212,7 +212,7 @@ class Economy:
         return max(0, min(balance, pool_balance - reserve))
 
     def cover(self, account: str, credits: int) -> int:
-        """Returns `free_credits`, after a dollar-only payer has tried to get `credits` more."""
+        """Has a dollar-only payer draw enough to have `credits` free; returns `free_credits`."""
         self.ledger.dollar_payers.cover(account, credits + self.rent_reserve(account))
         return self.free_credits(account)
 
@@ -222,6 +222,7 @@ class Economy:
             return True
         payers = self.ledger.dollar_payers
         rent = self.rent_reserves.rent(payers.pool_of(account))
+        # `rent` is in µJ per second, and may take three quarters of the income.
         if 4 * rent <= 3 * self.income_mw(payers.source_of(account)) * 1_000:
             return True
         return self.ledger.balance(account) + payers.spare(account) >= _SAVED_RENT_S * rent

@@ -2,6 +2,10 @@
 
 A lock is an abstract Unix socket named after the card. It needs no directory or permissions, no
 cleaner can delete it, and Linux releases it when the last process that has it open exits.
+
+A *turn* is a second, listening socket, bound by the engine that is next in line for the card. Its
+rivals connect to it at each attempt. That tells them to wait, and tells the holder that it has
+rivals. A stopped holder accepts nothing, so its backlog fills up and the rivals go ahead.
 """
 
 from __future__ import annotations

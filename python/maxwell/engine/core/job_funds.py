@@ -146,7 +146,7 @@ class JobFunds:
             self.may_owe_rent = True
 
     def rent_lack(self, ledger: Ledger, slot: Slot) -> int:
-        """Returns what the balance lacks of one second of rent; negative if it has more."""
+        """Returns one second of rent minus the free balance, which is negative for a surplus."""
         free = self.balance(ledger) - slot.bond - slot.stake
         return rent_per_second(slot.memory_bytes) - free
 
@@ -276,6 +276,7 @@ class JobFunds:
         room = self.headroom(ledger)
         if room is None:
             return credits
+        # `room` already counts `credits`. A shortfall parks some, and a surplus frees parked ones.
         admitted = max(0, credits + min(room, self.parked_credits))
         self.parked_credits += credits - admitted
         return admitted

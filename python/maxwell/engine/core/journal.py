@@ -114,7 +114,6 @@ class Journal:
             self._log = EventLog(self.run_directory / EVENTS_FILE)
 
     def event(self, name: str, t_ns: int, **fields: object) -> None:
-        """Writes one event."""
         if name not in HIGH_VOLUME_EVENTS:
             _log.debug("%.3f s %s %s", t_ns / 1e9, name, fields.get("process", ""))
         if self._log is not None:

@@ -1,19 +1,26 @@
 """Turns the exit of a command or of its judge into the exit status of their job.
 
-A judge is a second process of the job, which reads the command's output (its *answer*) and accepts
-or rejects it. An `entry` is either process, as `entry.job.is_judge` tells. `entry.judge` is what
-the engine has collected about that process for the verdict. Its `advance` takes an event, such as
-`judge_due`, and moves its `stage`, here to `awaits_judge`.
+A job with a judge runs two processes in turn: its command, and then the judge, which accepts or
+rejects the command's standard output (the *answer*). Each has its own `entry` and `entry.judge`.
+`entry.job.judged_exit` links them: it is None in the command, and the command's exit in the judge.
 
-The command's status is in `entry.judge.unjudged_exit` if a verdict is still owed when a process
-exits, and in `entry.job.judged_exit` if the process is the judge.
+`apply_judge` runs once at every exit, and moves `entry.judge.stage` on from `running`:
 
-`apply_judge` handles every exit, with the rules of `maxwell.records.judge_rules`:
+    The exit                                            New stage     It sets in `entry.judge`
+    a command's work needs a judge, or a shutdown has   awaits_judge  `unjudged_exit`, the
+      stopped the judge; `job_exits` then starts one                    command's status
+    the same, but the job was killed or its batch       unjudged      `unjudged_exit`
+      will judge it later
+    the judge has accepted or rejected the answer       judged        `findings`
+    the judge has failed                                unjudged      `findings`
+    any other                                           unjudged      nothing
 
-1. It adds what the process's output and the machine tell about a failure.
-2. If the job's work still awaits a verdict, a judge is due, and `job_exits` starts it.
-3. At that judge's exit, the command's status and the judge's combine into the job's.
-4. A failure that the host's lack of memory has caused is taken back.
+Three accidents override this. `node.services.log_router` records the first two:
+
+- `answer_failure`: the log lacks part of the answer. No judge runs, and the job gets this status.
+- `loss`: an earlier attempt's stored answer cannot be read, so its judge could not start.
+- The host has killed a process for lack of memory. The job's failure then is no verdict. After a
+  judge whose command had lost a process, the stage is `void`: the command must run again.
 
 `judging_of` reports the result. A *setback* is a pause or a long wait for a core, which may explain
 a failure, so that a batch need not count it as a wrong answer.
@@ -74,14 +81,14 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | 
     """
     state = entry.judge
     if state.answer_failure and rules.needs_judge(status, is_judge=False):
-        state.advance("job_ended")  # Part of the answer is lost, and this status says why.
+        state.advance("job_ended")
         return state.answer_failure
     status = _explained(entry, status)
     if entry.config.judge:
         status = _judged_status(entry, status, stopping)
     if state.stage == "awaits_judge":
         return status
-    state.advance("job_ended")
+    state.advance("job_ended")  # A stage of `judged` stays as it is.
     status = blamed_on_host(entry, status)
     if status.cause == "host_memory":
         had_shortage = entry.job.command_lacked_memory
@@ -94,7 +101,7 @@ def judging_of(entry: ProcessEntry) -> Judging | None:
     state = entry.judge
     if state.stage == "void":  # The command lacked memory, so its work is discarded.
         return None
-    if (command := entry.job.judged_exit) is not None:
+    if (command := entry.job.judged_exit) is not None:  # This process is the judge.
         models = entry.job.command_usage.models
     elif (command := state.unjudged_exit) is not None:
         models = entry.bill.usage.models
@@ -138,7 +145,7 @@ def _explained(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
 
 
 def _with_error(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitStatus:
-    """Adds the error to the status of a process that has failed by itself."""
+    """Adds the line of `output` that states the error, if the process has failed by itself."""
     if not (output and status.exit_code and status.cause in _OWN_FAILURES):
         return status
     from maxwell.config.redaction import Redactor
@@ -146,6 +153,7 @@ def _with_error(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitS
 
     redactor = Redactor(entry.config.env)
     text = redactor.output(output.decode(errors="replace"))
+    # The answer and the task's expected values (`keys`) show which of them broke a judge.
     start, answer = entry.judge.answer_start, None
     if entry.job.is_judge:
         answer = redactor.output(start.decode(errors="replace"))
@@ -177,7 +185,7 @@ def _judged_status(
     if _needs_judge(entry, status):
         entry.judge.unjudged_exit = command or status
         return _before_judge(entry, status, stopping)
-    entry.judge.unjudged_exit = None  # A limit may have changed the status since it was set.
+    entry.judge.unjudged_exit = None  # `_end_after_replies` may have set it for an earlier status.
     if command is None or rules.is_ended_from_outside(status):
         return status
     if entry.judge.loss:  # The stored answer could not be read, so the judge never saw it.
@@ -215,6 +223,7 @@ def _decide(entry: ProcessEntry, status: ExitStatus, *, is_node_stopping: bool) 
 
 
 def _needs_judge(entry: ProcessEntry, status: ExitStatus) -> bool:
+    """Returns False also for a task that declines to be scored, or that the host has killed."""
     if entry.is_batch_job and rules.is_not_scored(status):
         return False
     if is_killed_outright(entry, status):
@@ -226,7 +235,10 @@ def _needs_judge(entry: ProcessEntry, status: ExitStatus) -> bool:
 
 
 def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) -> ExitStatus:
-    """Returns a job's exit status once its judge has ended, and stores the judge's findings."""
+    """Returns a job's exit status once its judge has ended, and stores the judge's findings.
+
+    For a batch's job, the rules turn a doubtful verdict into `judge_failed`, which is not scored.
+    """
     state = entry.judge
     if command.outcome == "bankrupt":  # The job is not restarted, whatever the verdict.
         entry.limit_reached = True
@@ -317,7 +329,7 @@ def _with_commands_missing_file(job: ProcessConfig, status: ExitStatus, text: st
 
 
 def _with_judges_missing_file(job: ProcessConfig, status: ExitStatus, text: str) -> ExitStatus:
-    """Blames the command for work that it has not written. Another missing file is no verdict."""
+    """Blames the command for unwritten work, or voids the verdict if the sandbox lacks a file."""
     if not status.error:
         return status
     from maxwell.runtimes.command.own_files.missing import lacks_work, missing_file

@@ -186,7 +186,7 @@ def _vm_record(entry: ProcessEntry) -> VmRecord | None:
 
 
 def total_record(record: ProcessRecord, earlier: ProcessRecord | None) -> ProcessRecord:
-    """Returns a VM's record with its usage in earlier boots added, for its bill.
+    """Adds the usage of a judge's command, or of a VM's earlier boots, for the bill.
 
     The ledger, the receipts and the usage report count each boot separately.
     """

@@ -28,7 +28,7 @@ GRACE_NS: Final = 5_000_000_000
 
 
 def without_reserve(credits: int, held: int) -> int:
-    """Returns what a job's calls may reserve of an account, beside the `held` that they have."""
+    """Returns an account's `credits`, less a tenth of them and of what the job's calls hold."""
     return max(0, credits - (credits + held) // SHUTDOWN_DIVISOR)
 
 

@@ -113,7 +113,6 @@ def encode_sorted_json(data: object) -> bytes:
 
 
 def _is_utf8(path: Path) -> bool:
-    """Returns whether a path is valid UTF-8."""
     try:
         str(path).encode()
     except UnicodeEncodeError:

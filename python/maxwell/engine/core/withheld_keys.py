@@ -1,4 +1,9 @@
-"""Explains the failure of a batch's process that a dollar limit may have kept from its model."""
+"""Explains the failure of a batch's process that a dollar limit may have kept from its model.
+
+Under a dollar limit, a process does not get the real API keys whose calls the gateway could not
+count (`launch.withheld_keys`). A failure for lack of one says nothing about the task. The signs are
+a call that the gateway has blocked, a rejected key in the output, or a failure without any call.
+"""
 
 from __future__ import annotations
 

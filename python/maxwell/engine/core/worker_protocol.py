@@ -80,7 +80,7 @@ class Transferred(msgspec.Struct, frozen=True, tag_field="event", tag="transfer"
 
 
 class Withdrawn(msgspec.Struct, frozen=True, tag_field="event", tag="withdrawn"):
-    """Confirms that a cell debited a process's balance for a model call, as the engine asked."""
+    """Confirms a debit that the engine asked for: for a model call, GPUs or the guest API."""
 
     pid: int
     requested: int

@@ -1,1 +1,1 @@
-"""Runs, proves, verifies and prices model inferences on behalf of Wasm workloads."""
+"""Runs, proves, verifies and prices model inferences on behalf of modules and commands."""

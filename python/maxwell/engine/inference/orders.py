@@ -175,7 +175,6 @@ class OrderBook:
         return None if found is None else found.model
 
     def tier_of(self, reward: str) -> Tier:
-        """Returns the verification tier that a reward requires."""
         return Tier(self._rewards[reward].options.tier)
 
     def batch_of(self, reward: str) -> int:

@@ -18,9 +18,10 @@ _HEADINGS: Final = frozenset({"prompt", "prompts", "question", "questions", "ins
 """A first line that consists of one of these is a header."""
 _COLUMNS: Final = _HEADINGS | {"id", "text", "input", "query", "content", "message", "messages"}
 _COLUMN_NAME: Final = re.compile(r"#|(?:[^\W\d][\w.:/-]*+(?: [\w.:/-]++){0,2})?")
+"""`#`, nothing, or up to three words, as in `task id`."""
 _WORD: Final = re.compile(r"[^\W\d][\w-]*+")
 _JSON_OPENING: Final = re.compile(r'\[\s*+\{?|\{|\[\s*+(?:".*"|\{\s*+".*),')
-"""The first line of a JSON value that has more lines."""
+"""The first line of a JSON value that has more lines, such as `{`, `[{` or `["a",`."""
 
 
 def describe_structure(text: str, suffix: str) -> str | None:

@@ -1,6 +1,8 @@
 """Loads the BPF scheduler and assigns its job slots to cgroups.
 
 The program searches for a task's slot from the root cgroup down, so nesting cannot hide a task.
+A *slot* is the index of a job or a cell in the BPF maps, and a *bidder* is that of an account.
+`bpf/maps.h` declares the maps that are named here.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Weights each bidder's bids by its recent verified bits per joule (`quality_bits_per_joule`)."""
+"""Weights each bidder's bids by its recent verified bits per joule (`quality_bits_per_joule`).
+
+`market.bid_multiplier` has the formula and its `Quality`. A *bidder* is an account, or one job of
+a daemon's default account. *Bits* score the results and predictions that rewards have verified.
+"""
 
 from __future__ import annotations
 
@@ -254,7 +258,7 @@ class BidWeighting(Subsystem):
                 self._bidders[key].quality.on_novel_output()
                 continue
             times = self._repeat_counts[number] = self._repeat_counts.get(number, 0) + 1
-            if times & (times - 1) == 0:
+            if times & (times - 1) == 0:  # Only the 1st, 2nd, 4th and so on are logged.
                 name = self._processes.by_number[number].name
                 now_ns = self._engine.clock.elapsed_ns
                 self._engine.journal.event("repeated", now_ns, process=name, times=times)

@@ -3,6 +3,10 @@
 Their credits are free, so prices alone would give the most CPU time to the payer with the most
 jobs. Each gets its rent and the cost of an equal share of the cores instead, corrected by how far
 it is ahead of that share or behind it.
+
+That *lead* is the CPU time that a payer has used, minus its fair part of what all have used. Its
+*ration* is the most that it receives at one settlement. Only a payer that wants more than its
+share has one.
 """
 
 from __future__ import annotations

@@ -356,6 +356,11 @@ class GpuBilling(Subsystem):
         )
 
     def _enforce(self, job: _Job) -> None:
+        """Sets `is_throttled` and `cut_off`, which `PauseReserves` and the driver carry out.
+
+        `balance` and `left` are net of the debt, and `left` adds what the account can pay now.
+        `room` is what the job's limits allow in further top-ups, or None.
+        """
         entry, charges, _, debits = job
         reserve_uj = charges.bill.reserve_uj
         # Reservations for model calls count, because most of each is refunded.

@@ -61,6 +61,7 @@ class HostLimits(Subsystem):
         self._refused: dict[int, tuple[ProcessEntry, Callable[[], None]]] = {}
         self._lone_attempts = Counter[int]()
         self._retried: ProcessEntry | None = None
+        """The refused job that is being tried again. Those in `_refused` await its outcome."""
         self._retry_at_ns = 0
 
     def shortage(self, entry: ProcessEntry) -> str:

@@ -206,7 +206,6 @@ class InferenceSubsystem(Subsystem):
         return self._orders.memories()
 
     def close(self) -> None:
-        """Stops the prover subprocess."""
         self.prover.close()
 
     def on_start(self) -> None:

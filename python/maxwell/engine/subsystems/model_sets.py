@@ -74,7 +74,6 @@ class ModelSets(Subsystem):
         return self._removed_uj + sum(models.charged_uj for models in self._sets)
 
     def send_signal(self, number: int) -> None:
-        """Sends a signal to every prover."""
         for models in self._sets:
             models.prover.send_signal(number)
 

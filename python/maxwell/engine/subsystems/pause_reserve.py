@@ -129,7 +129,7 @@ class PauseReserves(Subsystem):
         self._sent[pid] = credits, may_owe_rent
         message: Message = {"op": "pause_reserve", "pid": pid, "credits": credits}
         if may_owe_rent:
-            message["overrun_max_uj"] = 0
+            message["overrun_max_uj"] = 0  # Any value leaves unpaid rent to the engine.
         self._engine.send(entry, message)
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:

@@ -119,7 +119,6 @@ class RunReceipts(Accounting):
         reading: NodeReading,
         ending: str,
     ) -> None:
-        """Issues a process's final receipt, after its remaining balance has been refunded."""
         self._add(entry, t_ns, slot, ledger, reading, ending)
 
     def finish(self, totals: Totals) -> None:
@@ -189,7 +188,6 @@ class ReceiptSubsystem(Subsystem):
         return {}
 
     def poll(self) -> None:
-        """Lets the receipt writer sign pending receipts."""
         self._receipts.turn()
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
@@ -201,7 +199,6 @@ class ReceiptSubsystem(Subsystem):
         self._receipts.epoch(now_ns, list(self._processes), slots, ledger, engine.reading)
 
     def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
-        """Issues the final receipt of an exited process."""
         ledger, reading = self._engine.economy.ledger, self._engine.reading
         self._receipts.end(t_ns, entry, slot, ledger, reading, ending)
 
@@ -270,12 +267,10 @@ def receipt_values(
 
 
 def gpu_section(bill: GpuBill) -> dict[int, int | str]:
-    """Returns the GPU section of a receipt."""
     return {field.key: getattr(bill, field.name.removeprefix("gpu_")) for field in GPU.fields}
 
 
 def usage_section(slot: Slot, results: int) -> dict[int, int | str]:
-    """Returns the resource usage section of a receipt."""
     return {
         1: slot.fuel,
         2: slot.cpu_ns,
@@ -313,7 +308,6 @@ def credits_section(slot: Slot | None, statement: ProcessStatement) -> dict[int,
 
 
 def erasure_section(slot: Slot) -> dict[int, int | str]:
-    """Returns the erased-bits section of a receipt."""
     return {0: slot.erased_bits, 1: 8 * slot.freed_bytes, 2: 8 * slot.discarded_bytes}
 
 

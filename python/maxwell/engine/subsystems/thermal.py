@@ -211,6 +211,7 @@ class NodeHeat:
         return self._law.step(dt_s, h, h)
 
     def _heat(self, t_c: float) -> float:
+        """Returns `h`: 0 at `reference_c`, 1 at `trip_c`, and at most 2."""
         settings = self._settings
         h = (t_c - settings.reference_c) / (settings.trip_c - settings.reference_c)
         return min(max(h, 0.0), 2.0)
@@ -292,7 +293,6 @@ class ThermalSubsystem(Subsystem):
             entry.bid.thermal_quota_ppm = quota_ppm
 
     def view(self) -> HeatView:
-        """Returns the thermal metrics for the live table and Prometheus."""
         return self._heat.view()
 
     def on_epoch(self) -> None:

@@ -7,6 +7,9 @@ The gateway reports each *step* of a call to `on_step`: `reserved` and later `se
 - The *payer* is the account or grant. If a `home_account` is set, it is on another node.
 - A *hard* limit reserves each call's worst case. A *soft* one only stops new calls.
 - A *blocker* is a shared limit, or a provider's error, that has stopped a call.
+- `step.purse` is 0 for the job's own budget, and otherwise names a sub-budget. `step.number` is 0
+  for a call that was refused before it asked for funds.
+- An `UNCOUNTED` request has no price. An *unconfirmed* call (not `counted`) has reported no usage.
 """
 
 from __future__ import annotations
@@ -130,6 +133,7 @@ class ModelCalls(PurseOwner):
         )
         saved = entry.job.conversations or self.gateway.conversations
         prior = total(entry.job.prior.models)
+        # New conversations must not reuse the numbers of earlier attempts.
         if not saved.start_id:
             saved.last_number = max(
                 saved.last_number, prior.calls_or_reuses + prior.refused + prior.retries
@@ -344,6 +348,7 @@ class ModelCalls(PurseOwner):
         if entry.time_limit_ns is not None or context.mode != "node":
             flex_waits = self.gateway.flex_waits
             is_waiting = bool(calls.is_waiting or entry.call_status.wait or flex_waits)
+            # The time limit stands still while all calls wait for Maxwell or for a flex tier.
             is_held = is_waiting and calls.in_flight.keys() <= flex_waits
             context.held_time.track(entry, context.now_ns, is_held=is_held and not self._is_closed)
 
@@ -607,6 +612,7 @@ class ModelCalls(PurseOwner):
             context.wait_monitor.on_wait_for_funds(self._entry.name, context.now_ns)
 
     def _with_need(self, bill: ModelBill) -> ModelBill:
+        """Adds the hindered calls and, after a cut or a refusal, the largest worst case."""
         bill = self._hindered.annotate(bill)
         if not (bill.truncated or bill.refused):
             return bill

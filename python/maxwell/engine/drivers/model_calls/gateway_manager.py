@@ -226,7 +226,6 @@ class GatewayManager(Subsystem):
                 del self._callers[self._exited_callers.popitem(last=False)[0]]
 
     def before_report(self) -> None:
-        """Exports the remaining spans."""
         self.tracing.finish()
 
     def close(self) -> None:
@@ -243,7 +242,6 @@ class GatewayManager(Subsystem):
     # BalanceAccess.
 
     def settle(self, entry: ProcessEntry) -> None:
-        """Records a process's spending so far in the ledger."""
         self.engine.settle(entry)
 
     def withdraw(self, entry: ProcessEntry, credits: int) -> None:
@@ -251,5 +249,4 @@ class GatewayManager(Subsystem):
         self.engine.send(entry, {"op": "withdraw", "pid": entry.pid, "credits": credits})
 
     def fund(self, entry: ProcessEntry, credits: int) -> None:
-        """Refunds credits to a process's spendable balance."""
         self.engine.fund(entry, credits)

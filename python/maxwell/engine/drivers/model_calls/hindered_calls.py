@@ -50,7 +50,7 @@ class HinderedCalls:
         call = step.call
         if step.step == "settled" and not call.failed:
             self._last_cost_microusd = step.amount.cost_microusd
-        waited_ns = 0 if call.delayed_by else call.delay_ns
+        waited_ns = 0 if call.delayed_by else call.delay_ns  # Only waits for funds count.
         is_cut = call.truncated or call.is_discarded
         is_hindered = False
         if step.step == "refused" and step.number:
@@ -69,7 +69,7 @@ class HinderedCalls:
         if left_uj is not None and refused.amount.energy_uj > left_uj:
             return False
         if left_microusd < self._last_cost_microusd:
-            return False
+            return False  # Not even a call like the last one would fit.
         if refused.purse or limit_microusd is None:
             return True
         return not is_spent(left_microusd, limit_microusd)

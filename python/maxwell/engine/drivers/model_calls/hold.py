@@ -56,10 +56,11 @@ class CallHold:
     def begin_if_needed(self, request: Reserve) -> bool:
         """Begins a hold if a call requires one; returns whether the call must wait."""
         if self._hold is None and (hold := self._for_loop(request) or self._for_cost(request)):
+            # A worker asks several times for one call, with ever smaller bounds on its cost.
             if hold.cause == "spend_max" and request.mode != "final":
                 return True  # A tighter bound may still fit.
             if request.is_optional:
-                return True  # The next offer begins the hold.
+                return True  # The worker's next request begins the hold.
             entry, self._hold = self._entry, hold
             memory_bytes = 0 if entry.slot is None else entry.slot.memory_bytes_max
             default = None
@@ -87,7 +88,7 @@ class CallHold:
         # A sub-budget has its own limit.
         if self._entry.config.on_spend_max != "pause" or limit is None or request.purse:
             return None
-        needed = (request.useful or request.most).cost_microusd
+        needed = (request.useful or request.most).cost_microusd  # For a reply of usual length.
         return self._at_limit(needed) if needed > limit - self._spent_microusd else None
 
     @property

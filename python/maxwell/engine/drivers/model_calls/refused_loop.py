@@ -71,7 +71,7 @@ class RefusedLoop:
         if status := loop_refusal(step):
             self._status = status
             self._on_refused(step, now_ns, is_in_flight=is_in_flight)
-        elif step.number and step.step in {"reserved", "refused"}:
+        elif step.number and step.step in {"reserved", "refused"}:  # Another call asks for funds.
             self._status = self._finishing = None
             self._retries.reset()
         elif call.tools and len(self._running_tools) < CONVERSATIONS_MAX:

@@ -86,10 +86,11 @@ class FinishingTime:
         self._since_ns, self._since_cpu = now_ns, cpu
         self._periods = 1
         self._may_call = True
+        """False if no sandbox worked in the last period, so its CPU time may have been retries."""
         self._is_over = is_over
 
     def on_refusal(self) -> None:
-        """Ends a period that the command may have earned only by retrying its calls."""
+        """Ends the time if a period that only the command itself has earned brings a refusal."""
         self._is_over |= not self._may_call
 
     def poll(self, now_ns: int, cpu: CpuTime) -> bool:

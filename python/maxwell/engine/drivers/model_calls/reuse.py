@@ -40,7 +40,11 @@ def _directories(config: ProcessConfig, environ: Mapping[str, str]) -> tuple[str
 def admit_reuse(
     entry: ProcessEntry, request: Reuse, counted: Amount, energy: CallEnergy, dollars: CallDollars
 ) -> int | None:
-    """Implements `PurseOwner.admit_reuse`. A call that it declines meets the limit as a new one."""
+    """Returns None if a recorded reply may not be reused, and the call then counts as a new one.
+
+    Otherwise, charges the reply's original duration to the job's time limit, and returns the
+    nanoseconds beyond that limit, by which the reply is delayed.
+    """
     config, loop = entry.config, request.call.loop
     if loop is not None and loop.is_runaway and config.on_loop in ("pause", "stop"):
         return None

@@ -1,6 +1,8 @@
 """Delays the calls of a runaway task, as far as that cannot change its verdict.
 
-`market.daily_plan` decides from which cost a task is a runaway.
+`market.daily_plan` decides from which cost a task is a runaway. A call waits for its *patience*,
+the time that it can lose to other batches without a time-out of its client. It goes earlier if the
+wait counts towards the job's time limit, as it does while the job also computes.
 """
 
 from __future__ import annotations
@@ -47,7 +49,7 @@ class RunawayCalls:
             self._delays.pop(call, None)
             return False
         clock_ns = now_ns - (bidder.excused_ns or 0)
-        if demand.patience_ms and call.place is None:
+        if demand.patience_ms and call.place is None:  # It is not yet at a rate limit.
             self._delays = {c: d for c, d in self._delays.items() if c.phase is Phase.WAITING}
             patience_ns = patience_ms_of(demand, bidder) * NS_PER_MS
             self._delays[call] = _Delay(now_ns + patience_ns, clock_ns)

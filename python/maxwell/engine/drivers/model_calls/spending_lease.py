@@ -83,7 +83,11 @@ class SpendingLease:
         self.ceiling, self._expires_ns = ceiling, self._requested_ns + SILENCE_S * NS_PER_S
 
     def _sizes(self, held: Amount, own: Funds, *, is_busy: bool) -> tuple[Amount, Amount] | None:
-        """Returns the sizes at which and to which the lease is refilled, if the job needs one."""
+        """Returns the sizes at which and to which the lease is refilled; None for an idle job.
+
+        For energy and for dollars, the full size is the `peak` of the recent reservations plus the
+        spending expected `ahead`, over `LEASE_AHEAD_S`. The low size has half of the latter.
+        """
         calls = self._calls
         if not calls or (first := calls[0]).spent == (last := calls[-1]).spent:
             return None

@@ -1,4 +1,9 @@
-"""Delays the model calls whose funds a peer could spend again after a takeover."""
+"""Delays the model calls whose funds a peer could spend again after a takeover.
+
+A peer takes over the ledger of a silent node from the latest *export* that the cluster has stored.
+It leaves a fixed part of each account, the *offline share*, to that node. So a call within the
+share may go at once. Any other waits until an export with its reservation is stored.
+"""
 
 from __future__ import annotations
 

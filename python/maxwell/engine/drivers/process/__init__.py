@@ -1,1 +1,1 @@
-"""The driver for Linux commands, including billing for their model calls."""
+"""The driver for Linux commands. `model_calls`, beside it, bills their model calls."""

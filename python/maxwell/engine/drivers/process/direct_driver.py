@@ -1,6 +1,7 @@
 """The process driver for a standalone command, which keeps its caller's streams and terminal.
 
 The driver passes usage reports from the supervisor to the scheduler, and CPU time limits back.
+`runtimes.command.supervisor_protocol` lists the reports and their fields.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Extends a command's state machine with the reports of a VM's runner."""
+"""Extends a command's state machine with the reports that `runtimes.vm.runner` lists."""
 
 from __future__ import annotations
 

@@ -8,6 +8,10 @@ bid. Running the work outside the auction would need a second way to thaw and bi
 A cell freezes a job whose balance has fallen to its *pause reserve*, which is kept for rent. Here
 that also covers the *snapshot*, the writing of the VM to disk. An *overrun* is energy that the VM
 may use without paying, so that a snapshot or the copying back of its files can finish.
+
+`monitor.phase` cycles through `running`, `suspending`, `suspended` and `resuming`. `update` sends
+the request that leaves `running` while `is_due`, and the one that leaves `suspended` afterwards.
+The runner's reports make the other two steps.
 """
 
 from __future__ import annotations
@@ -296,7 +300,7 @@ class Suspension:
     # Funds.
 
     def _check_funds(self, slot: Slot, now_ns: int) -> None:
-        """Records whether the VM has to wait on disk for more funds."""
+        """Sets `is_broke` once the VM has been frozen for `PAUSE_DELAY_NS`; funds clear it."""
         if not self._rent_reserve() or self._balance() > self._resume_threshold():
             self._vm.is_broke = self._stays_in_memory = False
             self._paused_at = None
@@ -322,6 +326,7 @@ class Suspension:
         return rent_reserve(self._engine, self._entry, STUB_BYTES)
 
     def _snapshot_fund(self) -> int:
+        """Returns the credits kept for a snapshot, which leave at least as much to run on."""
         spare = self._entry.funds.initial_credits - self._rent_reserve()
         return min(self._sync_credits + self._snapshot_credits, spare // 2)
 

@@ -1,4 +1,9 @@
-"""Runs a launcher, such as `uv run`, once for all jobs that it would start alike."""
+"""Runs a launcher, such as `uv run`, once for all jobs that it would start alike.
+
+The launcher runs with `launcher_probe` as its `PYTHONPATH`. The Python that it starts then only
+prints its program and its variables, each ended by a NUL and the last by two, and waits for the
+end of its input. That report becomes the `Choice` with which jobs are forked without the launcher.
+"""
 
 from __future__ import annotations
 

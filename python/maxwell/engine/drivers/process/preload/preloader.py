@@ -6,6 +6,7 @@ imports. No job is forked while the shared process imports.
 
 A *shared process* is a Python process that imports libraries once, and forks each job. A *profile*
 is what jobs must have in common to share one, such as their interpreter and environment.
+`runtimes.command.preload.interpreter.messages` explains the messages of jobs and of that process.
 """
 
 from __future__ import annotations
