@@ -56,6 +56,7 @@ class CpuAllowance:
         left_uj = saved_uj if self._left_uj is None else self._left_uj + energy_uj
         left_uj = min(left_uj, saved_uj + energy_uj)
         self._left_uj = max(left_uj, -tolerated_uj - share_mw * DEBT_MS)
+        # Slowing begins at a debt of `tolerated_uj`, and ends once `saved_uj` of it is repaid.
         if self._left_uj < -tolerated_uj:
             self.is_slowed = True
         elif self._left_uj >= saved_uj - tolerated_uj:

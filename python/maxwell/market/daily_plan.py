@@ -6,7 +6,9 @@ what each batch has spent today. A batch that needs less than its part gets all 
 the others are weighed again without it. The remaining parts are released a little at a time, so
 that a dear batch has not spent its own before the verdicts are in.
 
-A plan decides which tasks start, and which runaway tasks wait. The ledger enforces the limit.
+A plan decides which tasks start, and which *runaway* tasks wait: those that have cost far more than
+a task should. The ledger enforces the limit. A batch that has spent less than the least share
+`is_owed`: it may always run one task, and its runaways do not wait.
 """
 
 from __future__ import annotations
@@ -256,6 +258,8 @@ def _level(needs: Mapping[str, _Need], weights: Mapping[str, int], microusd: int
 
     As the level rises, each part grows with its weight from the batch's `least` to its `most`.
     """
+    # A bend is a level at which a part starts or stops growing, with the changes that this makes to
+    # the slope (`growing_ppm`) and to the constant (`fixed_microusd`) of the sum.
     bends: list[tuple[int, int, int]] = []
     for name, weight_ppm in weights.items():
         least, most = needs[name].least, needs[name].most

@@ -2,6 +2,9 @@
 
 Such a payer holds a small balance, which its funding account refills. It may draw on that
 account's savings down to a floor. Below the floor, it gets only an equal share of the income.
+
+A *pool* is the payer whose balance a sub-grant spends. A payer's funder may be such a payer too, so
+its *source* is the first account up that chain with credits of its own.
 """
 
 from __future__ import annotations
@@ -99,7 +102,7 @@ class DollarPayers:
         )
 
     def cover(self, account: str, credits: int) -> int:
-        """Returns any account's balance, after a dollar-only payer has tried to get `credits`."""
+        """Refills a dollar-only payer towards `credits`, or has it save up; returns the balance."""
         if (name := self.pool_of(account)) in self._funders:
             self.demands[name] = credits, DEMAND_SETTLEMENTS
             if name not in self._rations and (lack := self._lack(name, 0)):

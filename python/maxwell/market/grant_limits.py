@@ -274,7 +274,7 @@ class Allowances:
 
 
 def without_withheld(remaining: int | None, withheld: int) -> int | None:
-    """Reduces the rest of a limit, but does not make it negative."""
+    """Subtracts `withheld` down to 0 at most. A rest that is negative already stays so."""
     return None if remaining is None else min(remaining, max(0, remaining - withheld))
 
 

@@ -24,7 +24,9 @@ _NUMBER: Final = re.compile(
     re.VERBOSE | re.IGNORECASE | re.ASCII,
 )
 _INSIDE_NUMBER: Final = re.compile(r"(?<=\d)(?:\.|[eE][-+]?)?\d|(?<=\d[.eE])[-+]?\d")
+"""Matches at a position within a number, such as after the `1` of `12.5` or of `1e-3`."""
 _AFTER_MINUS: Final = re.compile(r"(?<=[\s=:(]-)\d")
+"""Matches at the `3` of `loss=-3`."""
 
 
 def with_redraws_as_lines(data: bytes) -> bytes:

@@ -206,7 +206,6 @@ class RewardBook:
         self._forwarded[process] = streams, send
 
     def stop_forwarding(self, process: ProcessId) -> None:
-        """Cancels `forward`."""
         self._forwarded.pop(process, None)
 
     def on_report(self, process: ProcessId, line: bytes) -> list[Payout]:

@@ -1,7 +1,7 @@
 """Derives the auction's minimum bid (reserve price) from the node's temperature-based price.
 
 `maxwell.heat` computes the logarithm of that price every 500 ms, and the workers (cells) receive
-the resulting minimum bid in a `reserve` message. Changes below 1% are suppressed, because each
+the resulting minimum bid from `ThermalSubsystem`. Changes below 1% are suppressed, because each
 update re-evaluates all bids.
 """
 

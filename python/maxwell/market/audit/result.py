@@ -96,7 +96,6 @@ class Audit(msgspec.Struct, kw_only=True):
     """The sums of the credit fields in the final receipts that were verified."""
 
     def add_receipt_credits(self, credits: Mapping[str, int]) -> None:
-        """Adds to `receipt_credits`."""
         for name, amount in credits.items():
             self.receipt_credits[name] = self.receipt_credits.get(name, 0) + amount
 

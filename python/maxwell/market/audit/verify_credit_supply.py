@@ -5,6 +5,9 @@ balances and `--budget`). The credits minted between two ledger snapshots must n
 increase in that total, plus the power cap multiplied by the elapsed time, plus the balances that
 the node logged as `adopted` from other nodes. A default power cap also allows the credits that the
 snapshots declare for GPUs.
+
+Each segment is checked from the previous segment's last snapshot (`start`) to its own (`last`).
+A boot begins a segment, so the limits `before` apply until the restart, and `allowed` after it.
 """
 
 from __future__ import annotations
@@ -102,6 +105,7 @@ class SupplyAuditor:
         # A boot whose limits are in a deleted segment may have had the default cap.
         is_default = allowed is None or allowed.covers_gpus
         self._covers_gpus |= is_default
+        # Without a snapshot, nothing is checked. The baseline rises by what was allowed meanwhile.
         if first is None or last is None:
             if self._last is not None and allowed is not None and before is not None:
                 # The next snapshot includes the credits that this boot authorized.

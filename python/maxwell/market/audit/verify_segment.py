@@ -1,4 +1,9 @@
-"""Verifies the internal consistency of one audit log segment and computes its totals."""
+"""Verifies the internal consistency of one audit log segment and computes its totals.
+
+A *segment* is a directory with receipts, events and, once it is closed, a signed *seal*; see
+`market.receipts.log_segment_signatures`. A *batch* here is a group of receipts under one signature.
+Its `standing` covers the event log so far, and may include the ledger's totals (`books`).
+"""
 
 from __future__ import annotations
 

@@ -37,7 +37,6 @@ class Component(msgspec.Struct, frozen=True):
     fields: tuple[Field, ...]
 
     def key_of(self, name: str) -> int:
-        """Returns the key of a field."""
         return _KEYS[self.key][name]
 
 

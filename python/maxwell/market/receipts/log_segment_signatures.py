@@ -185,7 +185,6 @@ def read_seal(payload: bytes, *, what: str) -> Seal:
 
 
 def zero_totals() -> CreditTotals:
-    """Returns credit totals initialized to zero."""
     return {field.key: 0 for field in CREDITS.fields}
 
 

@@ -78,11 +78,9 @@ class RunReceiptWriter:
         return True
 
     def has_chain(self, process: int) -> bool:
-        """Returns whether the process has a receipt chain."""
         return process in self._chains
 
     def start_chain(self, identity: Identity, born_ns: int) -> None:
-        """Starts a process's receipt chain."""
         chain = ReceiptChain(identity.encoded(), born_ns, head=self.run_id)
         self._chains[identity.process] = chain
 

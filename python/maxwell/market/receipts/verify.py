@@ -266,7 +266,6 @@ def _chain_error(chain: Chain | None, receipt: Receipt, run_id: bytes) -> str | 
 
 
 def describe_receipt(receipt: Receipt) -> str:
-    """Describes a receipt for use in error messages."""
     return f"receipt {receipt.number} of {receipt.identity.name!r}"
 
 

@@ -140,8 +140,9 @@ def _regex_steps(operand: Term | Closure | None, text_size: int) -> int:
     # Case folding is slow for large classes, and other flags change the syntax.
     if pattern.isascii() and not re.search(r"\\[a-zA-Z]|\[[:^]", pattern):
         pattern = pattern.removeprefix("(?i)")
-    if re.search(r"\(\?[^:P<]", pattern):
+    if re.search(r"\(\?[^:P<]", pattern):  # A flag such as `(?x)`, but not a group.
         raise TooComplexError
+    # `x{3}` compiles to copies of `x`, and nested counts, as in `(x{3}){4}`, multiply.
     counted = " ".join(re.findall(r"\{[^}]*", pattern))
     repeats = [int(digits.lstrip("0")[:9] or 0) + 1 for digits in re.findall("[0-9]+", counted)]
     may_nest = re.search(r"[)}][?*+]*\{", pattern)

@@ -127,6 +127,7 @@ class _Message:
         while at < len(data):
             tag, at = _varint(data, at)
             value, at = _varint(data, at)
+            # A tag's low bits are the wire type: 0 for an integer, 2 for bytes after their length.
             if tag & 7 == 2 and at + value <= len(data):
                 value, at = data[at : at + value], at + value
             elif tag & 7:

@@ -114,6 +114,11 @@ class _Evaluator:
                         known[terms], changed = truth, True
 
     def _fails(self, check: Check) -> bool:
+        """Returns whether a check fails for certain, whatever the module.
+
+        `reject if` fails on a certain match. `check if` passes on a possible one, and so does
+        `check all`, unless a row that certainly exists breaks its conditions.
+        """
         self._spend(1)
         for query in check.queries:
             rows = [(exists, self._holds(query, row)) for row, exists in self._join(query)]
@@ -128,7 +133,7 @@ class _Evaluator:
     def _join(self, rule: Rule) -> list[tuple[_Bindings, int]]:
         """Returns the matches of a rule's body, each marked as certain or only possible."""
         blocks = self._blocks
-        visible = blocks if rule.trusts_previous else blocks[:1] + blocks[1:][-1:]
+        visible = blocks if rule.trusts_previous else blocks[:1] + blocks[1:][-1:]  # First and own.
         rows: list[tuple[_Bindings, int]] = [({}, _YES)]
         self._spend(2 + 2 * len(rule.body))
         for name, pattern in rule.body:
