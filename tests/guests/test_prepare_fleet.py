@@ -120,7 +120,7 @@ def test_command_failure_includes_output() -> None:
 
 def test_the_synthesis_fleet_is_valid_toml(tmp_path: Path) -> None:
     folders = {"/out": tmp_path, "/share": tmp_path}
-    command = netlist.synthesis_command(None, tmp_path, 'say "hi"\n', tmp_path / "y.wasm", folders)
+    command = netlist.synthesis_command(tmp_path, 'say "hi"\n', tmp_path / "y.wasm", folders)
     fleet = tomllib.loads(Path(command[command.index("run") + 1]).read_text(encoding="utf-8"))
     assert fleet["process"][0]["args"] == ["-q", "-p", 'say "hi"']
     assert fleet["process"][0]["dirs"] == {"/out": str(tmp_path), "/share": f"{tmp_path}:ro"}

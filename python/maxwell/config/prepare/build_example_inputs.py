@@ -18,13 +18,12 @@ FREE_BYTES_MIN = 1_000_000_000
 """Disk space needed for downloads, compiled Yosys (190 MB) and outputs, with headroom."""
 
 
-def prepare(cache: Path, *, force: bool = False, runner: Path | None = None) -> None:
+def prepare(cache: Path, *, force: bool = False) -> None:
     """Downloads or builds the example fleet's inputs that are missing or out of date.
 
     Args:
         cache: Maxwell's cache directory.
         force: Also rerun steps that are up to date.
-        runner: Optional script that runs Yosys on another engine instead of Maxwell.
 
     Raises:
         ConfigError: The cache directory is not writable.
@@ -35,7 +34,7 @@ def prepare(cache: Path, *, force: bool = False, runner: Path | None = None) -> 
         raise PrepareError(f"not enough disk space in {cache}: {FREE_BYTES_MIN:,} bytes required")
     steps = StepCache(cache / "fleet", force=force)
     prepare_cpython(steps, cache)
-    prepare_design(steps, cache, runner)
+    prepare_design(steps, cache)
     verify(cache)
 
 

@@ -42,18 +42,13 @@ def example_sources() -> Path:
 
 
 def synthesis_command(
-    runner: Path | None, scratch: Path, script: str, module: Path, mounts: dict[str, Path]
+    scratch: Path, script: str, module: Path, mounts: dict[str, Path]
 ) -> list[str]:
     """Returns the command line that runs `script` in the WebAssembly build of Yosys.
 
-    The command uses the `runner` script if given. Otherwise it uses Maxwell, with a fleet file that
-    this function writes to `scratch`. `mounts` maps sandbox paths to host directories.
+    Its fleet file is written to `scratch`. `mounts` maps sandbox paths to host directories.
     """
     arguments = ["-q", "-p", script.replace("\n", "; ").strip("; ")]
-    if runner is not None:
-        pairs = [f"{guest}={host}" for guest, host in mounts.items()]
-        options = [text for pair in pairs for text in ("--dir", pair)]
-        return [sys.executable, str(runner), *options, str(module), *arguments]
     fleet = scratch / "synthesis.toml"
     dirs = ", ".join(
         f"{json.dumps(guest)} = {json.dumps(f'{host}{_mount_suffix(guest)}')}"
@@ -91,12 +86,8 @@ def _mount_suffix(guest: str) -> str:
     return "" if guest in WRITABLE_DIRS else ":ro"
 
 
-def prepare_design(steps: StepCache, cache: Path, runner: Path | None) -> None:
-    """Builds the netlist and pin constraints in `fleet/design`, and creates `fleet/out`.
-
-    `runner` is an optional script that runs Yosys on another engine instead of Maxwell.
-    """
-    engine = "Maxwell" if runner is None else runner.stem
+def prepare_design(steps: StepCache, cache: Path) -> None:
+    """Builds the netlist and pin constraints in `fleet/design`, and creates `fleet/out`."""
     design = cache / "fleet" / "design"
     netlist, pins = design / "design.json", design / "design.pcf"
     (cache / "fleet" / "out").mkdir(parents=True, exist_ok=True)
@@ -120,9 +111,7 @@ def prepare_design(steps: StepCache, cache: Path, runner: Path | None) -> None:
         log_progress("design", "up to date")
         return
     started = time.monotonic()
-    log_progress(
-        "design", f"synthesising with Yosys on {engine} (about 2 minutes; the result is cached)"
-    )
+    log_progress("design", "synthesising with Yosys (about 2 minutes; the result is cached)")
     with tempfile.TemporaryDirectory(prefix="maxwell-", dir=cache) as name:
         scratch = Path(name)
         for directory in ("out", "tmp"):
@@ -132,14 +121,14 @@ def prepare_design(steps: StepCache, cache: Path, runner: Path | None) -> None:
             "/out": scratch / "out", "/tmp": scratch / "tmp",  # noqa: S108 - guest path
         }  # fmt: skip
         run_command(
-            synthesis_command(runner, scratch, script, yosys / "yosys.wasm", mounts),
+            synthesis_command(scratch, script, yosys / "yosys.wasm", mounts),
             timeout_s=SYNTHESIS_TIMEOUT_S,
-            what=f"synthesis with {engine}",
+            what="synthesis",
         )
         output = scratch / "out" / "design.json"
         data = output.read_bytes() if output.is_file() else b""
     if len(data) < NETLIST_BYTES_MIN or b'"dual_serv"' not in data:
-        raise PrepareError(f"synthesis with {engine} produced no valid netlist ({len(data)} bytes)")
+        raise PrepareError(f"synthesis produced no valid netlist ({len(data)} bytes)")
     write_atomically(netlist, data)
     write_atomically(pins, design_files[1].read_bytes())
     steps.finish("design", inputs, [netlist, pins])
