@@ -183,63 +183,46 @@ def metrics_text(snapshot: MetricsSnapshot) -> str:
 def _node_metrics(snapshot: MetricsSnapshot) -> list[str]:
     node = snapshot.node
     started_s = datetime.fromisoformat(node.started_at).timestamp()
-    cap_mw = node.power_cap_mw
-    return [
-        *_single_metric(
-            "build_info", "gauge", "Version of the node", "1", {"version": node.version}
+    gauges = {
+        "start_time_seconds": ("Daemon start time in Unix seconds", f"{started_s:.0f}"),
+        "cells": ("Number of worker processes, one per core", node.cells),
+        "power_watts": ("Mean power of the node", f"{node.power_mw / 1e3:.3f}"),
+        "price_ratio": ("Mean price of a microjoule, in credits", _micro(node.price_ppm)),
+        "unattributed_joules": (
+            "Metered energy not attributed to any consumer",
+            _micro(snapshot.unattributed_uj),
         ),
-        *_single_metric(
-            "start_time_seconds", "gauge", "Daemon start time in Unix seconds", f"{started_s:.0f}"
-        ),
-        *_single_metric(
-            "cells", "gauge", "Number of worker processes, one per core", str(node.cells)
-        ),
-        *_single_metric(
-            "cells_lost_total",
-            "counter",
-            "Number of worker process failures",
-            str(snapshot.cells_lost),
-        ),
-        *_single_metric(
-            "scheduler_info", "gauge", "Active scheduler", "1", {"scheduler": node.scheduler}
-        ),
-        *_single_metric(
-            "scheduler_ejections_total",
-            "counter",
+    }
+    if node.power_cap_mw is not None:
+        gauges["power_cap_watts"] = "Power cap of the node", _milli(node.power_cap_mw)
+    if node.temperature_mc is not None:
+        text = "Temperature of the node's hottest component"
+        gauges["temperature_celsius"] = text, _milli(node.temperature_mc)
+    counters = {
+        "cells_lost_total": ("Number of worker process failures", snapshot.cells_lost),
+        "scheduler_ejections_total": (
             "Number of times that Linux ejected the kernel scheduler",
-            str(node.scheduler_ejections),
+            node.scheduler_ejections,
         ),
-        *_single_metric(
-            "storage_problem_info",
-            "gauge",
+        "warnings_total": ("Number of warnings logged", snapshot.warnings),
+        "gpu_joules_total": ("Energy that assigned GPUs used above idle", _micro(snapshot.gpu_uj)),
+        "metering_windows_total": ("Number of one-hour metering windows", snapshot.hours),
+        "modelled_windows_total": (
+            "Metering windows not fully covered by a hardware counter",
+            snapshot.modelled_hours,
+        ),
+    }
+    return [
+        *_info_metric("build", "Version of the node", {"version": node.version}),
+        *_info_metric("scheduler", "Active scheduler", {"scheduler": node.scheduler}),
+        *_info_metric(
+            "storage_problem",
             "1 while the node's storage keeps it from accepting work, with the reason",
-            f"{bool(node.problem):d}",
             {"reason": node.problem},
+            is_set=bool(node.problem),
         ),
-        *_single_metric(
-            "warnings_total", "counter", "Number of warnings logged", str(snapshot.warnings)
-        ),
-        *_single_metric(
-            "power_watts", "gauge", "Mean power of the node", f"{node.power_mw / 1e3:.3f}"
-        ),
-        *(
-            []
-            if cap_mw is None
-            else _single_metric("power_cap_watts", "gauge", "Power cap of the node", _milli(cap_mw))
-        ),
-        *(
-            []
-            if node.temperature_mc is None
-            else _single_metric(
-                "temperature_celsius",
-                "gauge",
-                "Temperature of the node's hottest component",
-                _milli(node.temperature_mc),
-            )
-        ),
-        *_single_metric(
-            "price_ratio", "gauge", "Mean price of a microjoule, in credits", _micro(node.price_ppm)
-        ),
+        *_plain_metrics("gauge", gauges),
+        *_plain_metrics("counter", counters),
         *_labelled_metric(
             "energy_joules_total",
             "part",
@@ -254,30 +237,6 @@ def _node_metrics(snapshot: MetricsSnapshot) -> list[str]:
             snapshot.metered_uj,
             _micro,
         ),
-        *_single_metric(
-            "gpu_joules_total",
-            "counter",
-            "Energy that assigned GPUs used above idle",
-            _micro(snapshot.gpu_uj),
-        ),
-        *_single_metric(
-            "unattributed_joules",
-            "gauge",
-            "Metered energy not attributed to any consumer",
-            _micro(snapshot.unattributed_uj),
-        ),
-        *_single_metric(
-            "metering_windows_total",
-            "counter",
-            "Number of one-hour metering windows",
-            str(snapshot.hours),
-        ),
-        *_single_metric(
-            "modelled_windows_total",
-            "counter",
-            "Metering windows not fully covered by a hardware counter",
-            str(snapshot.modelled_hours),
-        ),
     ]
 
 
@@ -287,9 +246,8 @@ def _credit_metrics(snapshot: MetricsSnapshot) -> list[str]:
         name: getattr(credits, name)
         for name in ("held", "leased", "escrowed", "burned", "commons", "expired")
     }
-    lines = _single_metric(
-        "minted_credits_total", "counter", "Total credits minted", str(credits.minted)
-    )
+    minted = {"minted_credits_total": ("Total credits minted", credits.minted)}
+    lines = _plain_metrics("counter", minted)
     lines += _labelled_metric(
         "credits",
         "place",
@@ -316,6 +274,20 @@ def _dollar_limit_metrics(limits: Sequence[DollarLimit]) -> list[str]:
 
 
 def _process_metrics(snapshot: MetricsSnapshot) -> list[str]:
+    counters = {
+        "succeeded_processes_total": ("Processes that exited with code 0", snapshot.succeeded),
+        "failed_processes_total": (
+            "Processes that exited with another code, crashed or were stopped",
+            sum(snapshot.endings.values()) - snapshot.succeeded,
+        ),
+    }
+    gauges = {
+        "paused_processes": ("Processes paused until they are funded", snapshot.paused),
+        "user_paused_processes": (
+            "Processes paused until a user resumes them",
+            snapshot.paused_by_user,
+        ),
+    }
     return [
         *_labelled_metric(
             "processes", "state", "Active processes by state", snapshot.states, str, "gauge"
@@ -323,30 +295,8 @@ def _process_metrics(snapshot: MetricsSnapshot) -> list[str]:
         *_labelled_metric(
             "ended_processes_total", "outcome", "Exited processes by outcome", snapshot.endings, str
         ),
-        *_single_metric(
-            "succeeded_processes_total",
-            "counter",
-            "Processes that exited with code 0",
-            str(snapshot.succeeded),
-        ),
-        *_single_metric(
-            "failed_processes_total",
-            "counter",
-            "Processes that exited with another code, crashed or were stopped",
-            str(sum(snapshot.endings.values()) - snapshot.succeeded),
-        ),
-        *_single_metric(
-            "paused_processes",
-            "gauge",
-            "Processes paused until they are funded",
-            str(snapshot.paused),
-        ),
-        *_single_metric(
-            "user_paused_processes",
-            "gauge",
-            "Processes paused until a user resumes them",
-            str(snapshot.paused_by_user),
-        ),
+        *_plain_metrics("counter", counters),
+        *_plain_metrics("gauge", gauges),
         *_table(
             "process",
             snapshot.processes,
@@ -388,11 +338,7 @@ def _gateway_metrics(load: GatewayLoad) -> list[str]:
             str(int(load.is_saturated)),
         ),
     }
-    return [
-        line
-        for name, (text, value) in gauges.items()
-        for line in _single_metric(f"gateway_{name}", "gauge", text, value)
-    ]
+    return _plain_metrics("gauge", {f"gateway_{name}": one for name, one in gauges.items()})
 
 
 def _rate_limit_metrics(limits: Sequence[RateLimit]) -> list[str]:
@@ -422,10 +368,19 @@ def _store_metrics(commits: CommitMetrics) -> list[str]:
     )
 
 
-def _single_metric(
-    name: str, kind: Kind, text: str, value: str, labels: Mapping[str, str] | None = None
+def _plain_metrics(kind: Kind, metrics: Mapping[str, tuple[str, int | str]]) -> list[str]:
+    """Renders metrics without labels, given the description and the value of each name."""
+    return [
+        line
+        for name, (text, value) in metrics.items()
+        for line in metric_lines(f"maxwell_{name}", kind, text, [({}, str(value))])
+    ]
+
+
+def _info_metric(
+    name: str, text: str, labels: Mapping[str, str], *, is_set: bool = True
 ) -> list[str]:
-    return metric_lines(f"maxwell_{name}", kind, text, [(labels or {}, value)])
+    return metric_lines(f"maxwell_{name}_info", "gauge", text, [(labels, f"{is_set:d}")])
 
 
 def _labelled_metric(
