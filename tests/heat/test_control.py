@@ -244,6 +244,14 @@ def test_freeze_rate_increases_near_trip() -> None:
     assert count(75, 60, 11, False) == 10
 
 
+def test_late_reading_freezes_no_more_processes_than_there_are() -> None:
+    count = freeze_count(
+        SETTINGS, in_distress_s=5, time_to_trip_s=1, t_c=89, usable_offers=False, processes=10,
+        dt_s=0.8,
+    )  # fmt: skip
+    assert count == 10
+
+
 def test_overheating_node_freezes_processes_and_suspends() -> None:
     node = stand_in_node(1, seeds=(2, 3))
     for number in range(4):

@@ -123,7 +123,7 @@ def freeze_count(
     if in_distress_s < settings.freeze_after_s and t_c < settings.trip_c - 1.5:
         return 0
     rate = max(settings.freeze_per_s, 1.5 / max(time_to_trip_s, 1.0))
-    return ceil(rate * dt_s * processes)
+    return min(processes, ceil(rate * dt_s * processes))
 
 
 def by_value(processes: Iterable[Hosted]) -> list[Hosted]:
