@@ -233,6 +233,39 @@ def test_judge_that_reads_the_list_is_refused():
     assert (done.code, "names the task list" in done.err) == (2, True), done.err
 
 
+LOADS_SETTINGS = "import os, dotenv\ndotenv.load_dotenv()\n"
+SETTINGS = "ANSWER=42\nDATABASE_PASSWORD=hunter2\nOPENAI_API_KEY=sk-fake\n"
+
+
+@needs_sandbox
+@pytest.mark.parametrize(
+    "remedy", ["--env-file=.env", "--env=ANSWER=42", "--dir=.env:ro", "--workdir=."]
+)
+def test_agent_does_not_run_without_the_settings_that_it_loads(remedy):
+    write({".env": SETTINGS, "agent.py": LOADS_SETTINGS + "print(os.getenv('ANSWER', 'default'))"})
+    agent = ("--", sys.executable, "agent.py", "{id}")
+
+    refused = run("--confine", *agent, judge="grep -qx 42", out="refused")
+
+    assert (refused.code, "would run without ANSWER\n" in refused.err) == (2, True), refused.err
+    done = run("--confine", remedy, *agent, judge="grep -qx 42")
+    assert column("score") == ["solved"] * 2, done.err
+
+
+@needs_sandbox
+def test_judge_does_not_run_without_the_settings_that_it_loads():
+    write({".env": SETTINGS, "judge.py": LOADS_SETTINGS})
+    done = run("--confine", "--", "echo", "{id}", judge=f"{sys.executable} judge.py")
+    assert (done.code, "the judge loads" in done.err) == (2, True), done.err
+
+
+@needs_sandbox
+def test_env_file_with_only_secrets_needs_no_option():
+    write({".env": "DATABASE_PASSWORD=hunter2", "agent.py": LOADS_SETTINGS + "print(42)"})
+    done = run("--confine", "--", sys.executable, "agent.py", "{id}")
+    assert column("score") == ["solved"] * 2, done.err
+
+
 def test_hint_for_shared_files_is_enough():
     write({"agent.sh": "test $1 = idle || echo 42 > out.txt", "check.sh": "grep -qx 42 out.txt"})
     words = ("--vary=model=strong,idle", "--", "sh", "agent.sh", "{model}", "{id}")

@@ -12,6 +12,7 @@ from maxwell.batch.directories.shared_files import (
     check_unshared,
     workdir_option,
 )
+from maxwell.batch.hidden_settings import check_hidden_settings
 from maxwell.client.task_lists.judge_columns import check_judge_columns
 from maxwell.config.tasks import variable_name
 from maxwell.errors import ConfigError
@@ -88,3 +89,4 @@ def _check_sandboxes(files: Ownership) -> None:
                 code="MX1060",
                 hint="run `uv sync` first",
             )
+    check_hidden_settings(files)

@@ -1,0 +1,80 @@
+"""Refuses a confined batch whose code would load a `.env` file that its sandbox does not show.
+
+A loader ignores a missing file, so every task would be paid for and scored with default settings,
+such as another model. Showing the file is no remedy, because it may hold secrets of any kind.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from maxwell.batch.submission import without_secrets
+from maxwell.errors import ConfigError
+from maxwell.gateway.engine.bypass.bypass_detection import (
+    assigned_values,
+    join_names,
+    printable,
+    read_regular_file,
+)
+from maxwell.runtimes.command.confine.env_secret_masking import SCAN_BYTES_MAX
+from maxwell.runtimes.command.judge_only import real
+from maxwell.runtimes.command.own_files.file_sets import directories_of
+from maxwell.runtimes.command.own_files.views import command_view, judge_view
+from maxwell.util.path_text import is_within
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from maxwell.runtimes.command.confine.project_view import ProjectView
+    from maxwell.runtimes.command.own_files.file_sets import Files
+    from maxwell.runtimes.command.own_files.named_paths import NamedPaths
+    from maxwell.runtimes.command.own_files.ownership import Ownership
+
+_PYTHON_LOADERS: Final = frozenset(
+    {"decouple", "dotenv", "environs", "litellm", "pydantic_settings"}
+)
+_JAVASCRIPT_LOADERS: Final = frozenset({"dotenv", "dotenv/config"})
+
+
+def check_hidden_settings(files: Ownership) -> None:
+    """Raises `ConfigError` (MX1060) if the command or the judge would lack settings of a file.
+
+    Secrets do not count. They are withheld on purpose, and a program that lacks one fails visibly.
+    """
+    given = dict(files.job.env).keys()
+    for subject, paths, code, view_of in (
+        ("command", files.command_paths, files.command_code, command_view),
+        ("judge", files.judge_paths, files.judge_code, judge_view),
+    ):
+        for path in _hidden_files(files, code, view_of(files)) if _loads_file(paths) else ():
+            if missing := _settings_in(path) - given:
+                raise ConfigError(
+                    f"the {subject} loads {printable(str(path))}, which its sandbox hides, so it "
+                    f"would run without {join_names(missing)}",
+                    code="MX1060",
+                    hint="pass that file with --env-file, or only these settings with --env; "
+                    "pass `--env NAME=` for one that is not needed",
+                )
+
+
+def _loads_file(paths: NamedPaths) -> bool:
+    return bool(paths.modules & _PYTHON_LOADERS or paths.read & _JAVASCRIPT_LOADERS)
+
+
+def _hidden_files(files: Ownership, code: Files, view: ProjectView) -> Iterator[Path]:
+    """Yields the places where a loader looks and finds nothing: beside the code, and at the top."""
+    shown = (*view.shown, *(real(entry.host) for entry in files.job.dirs))
+    for directory in sorted({view.home, *directories_of(code)}):
+        path = directory / ".env"
+        is_shown = files.is_writable(path) or any(is_within(path, root) for root in shown)
+        if is_within(path, view.home) and not is_shown:
+            yield path
+
+
+def _settings_in(path: Path) -> set[str]:
+    with suppress(OSError):
+        data = read_regular_file(path, SCAN_BYTES_MAX)
+        return set(without_secrets(assigned_values(data or b"")))
+    return set()
