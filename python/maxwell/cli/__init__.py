@@ -26,7 +26,7 @@ EXIT_PIPE: Final = 141
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Runs the CLI and returns an exit code from docs/reference/command-line.md.
+    """Runs the CLI and returns an exit code from docs/reference/errors.md.
 
     `arguments` defaults to `sys.argv[1:]`.
     """
