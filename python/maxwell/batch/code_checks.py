@@ -62,7 +62,7 @@ class CodeChange:
             code = code.with_judge(self._judge, replaces_verdicts=scored > 0)
         if self._agent is None or not runs_command:
             return code
-        changed = self._agent.changed_files(code.agent)
+        changed = self._agent.changed_files(code.agent) + self._agent.changed_variables(code.agent)
         affected = self._affected(results(), vary, changed)
         if not allows_new_agent and any(map(has_verdict, affected)):
             raise ConfigError(

@@ -30,7 +30,7 @@ new_agent_option: Final = click.option(
     heading=BATCHES,
     is_flag=True,
     default=None,
-    help="Continue although the agent's code has changed since its first verdict. The score then "
+    help="Continue although the agent has changed since its first verdict. The score then "
     "shows both versions.",
 )
 

@@ -45,7 +45,7 @@ class RetryTerms(ChangeableTerms, total=False):
     env: Mapping[str, str] | None
     """Variables to add or replace. If omitted, keys come from the caller's environment."""
     allow_new_agent: bool | None
-    """Whether to continue although the agent's code has changed since its first verdict."""
+    """Whether to continue although the agent has changed since its first verdict."""
 
 
 def has_tasks_left(status: Process) -> bool:

@@ -320,6 +320,22 @@ def test_python_asks_for_consent_too(run):
     assert "the agent has 2 versions" in str(result)
 
 
+def test_changed_variable_makes_another_agent(project):
+    Path("settings.env").write_text("MODEL=42\nSEARCH_KEY=first\n")
+    settings, agent = ("--env-file", "settings.env"), ("--", "sh", "-c", "echo $MODEL")
+    project.start("--tasks-max", "1", *settings, *JUDGE, *agent)
+    Path("settings.env").write_text("MODEL=42\nSEARCH_KEY=second\nADDED=1\n")
+    assert project.again("resume", "--tasks-max", "2", *settings).code == 0
+    Path("settings.env").write_text("MODEL=7\nSEARCH_KEY=second\n")
+
+    refused = project.again("resume", *settings)
+
+    assert (refused.code, "since its first verdict (MODEL)" in refused.err) == (2, True)
+    allowed = project.again("resume", "--allow-new-agent", *settings)
+    assert "the agent has 2 versions" in allowed.err
+    assert project.scores() == ["solved"] * 2 + ["unsolved"] * 2
+
+
 @pytest.mark.parametrize("source", [("--env-file", "tools.env"), ("--env", "SEARCH_KEY"), ()])
 def test_resume_runs_no_task_without_a_secret(run, source):
     Path("tools.env").write_text("SEARCH_KEY=42\n")

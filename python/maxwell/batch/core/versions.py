@@ -30,11 +30,13 @@ class Code(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     Attributes:
         command_sha256: identifies its command line.
         function_sha256: that of the function that it runs, if any.
+        variables: the SHA-256 of each setting of a judged agent, which may select its model.
     """
 
     command_sha256: str = ""
     function_sha256: str = ""
     files: Digests = {}
+    variables: dict[str, str] = {}
     git_commit: str = ""
 
     def without(self, paths: Collection[str]) -> Code:
@@ -44,8 +46,15 @@ class Code(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         paths = {**self.files, **earlier.files}
         return [path for path in paths if self.files.get(path) != earlier.files.get(path)]
 
+    def changed_variables(self, earlier: Code) -> list[str]:
+        """Omits new ones, which usually repair a command that could not run without them."""
+        return [
+            name for name, one in earlier.variables.items() if self.variables.get(name, one) != one
+        ]
+
     def differs_from(self, earlier: Code) -> bool:
-        return (self.command_sha256, self.files) != (earlier.command_sha256, earlier.files)
+        is_edited = (self.command_sha256, self.files) != (earlier.command_sha256, earlier.files)
+        return is_edited or bool(self.changed_variables(earlier))
 
     def version(self) -> CodeVersion:
         if not self.files:
