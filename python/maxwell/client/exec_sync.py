@@ -117,6 +117,7 @@ def stream(
     path = requests.process_path(name, "/exec")
     with node.opened("POST", path, body, silence_max_s=exec_protocol.SILENCE_MAX_S) as response:
         running = SyncExec(node, name, response)
+        # The first event has the command's ID, which input and signals need.
         running._read_event()  # pyright: ignore[reportPrivateUsage]
         yield running
 
