@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import struct
 from random import Random
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from maxwell.heat.controller import HeatNode
 from maxwell.heat.events import Hosted
 from maxwell.heat.gossip_entry import State
-from maxwell.heat.wire import DEAL, HEADER, HEADER_BYTES, PROBE, SHARE, WITNESS, Kind
+from maxwell.heat.wire import DEAL, HEADER, HEADER_BYTES, SHARE, WITNESS, Kind
 from support.heat.helpers import KEYS, reading, signed, stand_in_node
 
 pytestmark = pytest.mark.slow
@@ -35,6 +37,11 @@ def sign(data: bytes) -> bytes:
     return data + KEYS.sign_as(2, data)
 
 
+def old_probes() -> list[bytes]:
+    """Returns the PING, PING_REQUEST and ACK of 0.6.0, each with a report that node 1 is dead."""
+    return [packet(kind, struct.pack("<QIQIB", 1, 0, 1, 0, 2)) for kind in (7, 8, 9)]
+
+
 def corpus() -> list[bytes]:
     """Returns one valid packet of each kind."""
     distress = signed(2, state=State.DISTRESS, wanted_w=200) + bytes(6)
@@ -42,7 +49,6 @@ def corpus() -> list[bytes]:
         sign(packet(kind, DEAL.pack(1, 5, 30, 100, 7)))
         for kind in (Kind.OFFER, Kind.RESERVE, Kind.GRANT, Kind.REFUSE)
     ]
-    probes = [packet(k, PROBE.pack(1, 0)) for k in (Kind.PING, Kind.PING_REQUEST, Kind.ACK)]
     return [
         packet(Kind.HEAT, b"".join(signed(n) + b"\0\0" for n in range(2, 10)), 8),
         packet(Kind.DISTRESS, distress),
@@ -50,7 +56,7 @@ def corpus() -> list[bytes]:
         packet(Kind.PROOF, signed(3) + signed(3, t_c=20.0)),
         sign(packet(Kind.WITNESS, WITNESS.pack(9, 50))),
         *deals,
-        *probes,
+        *old_probes(),
     ]
 
 
@@ -60,6 +66,16 @@ def test_corpus_packets_are_valid() -> None:
         n.on_packet(NOW, data)
     assert n.counters.malformed == n.counters.forged == 0
     assert n.counters.equivocations == 1
+
+
+def test_probes_of_an_older_peer_are_ignored() -> None:
+    n = node()
+    n.out.clear()
+    before = replace(n.counters)
+    for data in old_probes():
+        n.on_packet(NOW, data)
+    assert n.counters == replace(before, packets_in=before.packets_in + 3)
+    assert n.out.packets == n.out.timers == n.out.decisions == []
 
 
 @settings(max_examples=400, deadline=None)

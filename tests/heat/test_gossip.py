@@ -1,17 +1,16 @@
-"""Tests the reach and cost of gossip, distress propagation and failure detection."""
+"""Tests the reach and cost of gossip and distress propagation."""
 
 from __future__ import annotations
 
 from random import Random
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from maxwell.heat.counters import HeatCounters
 from maxwell.heat.gossip import trimmed_mean
 from maxwell.heat.gossip_entry import State
-from maxwell.heat.membership import ALIVE, PERIOD_MS, SUSPECT, UPDATE, Swim
 from maxwell.heat.overheat_alerts import QUEUE_MAX, RUMOUR_BYTES, DistressGossip
 from maxwell.heat.settings import (
     ENTRIES_PER_MESSAGE,
@@ -20,7 +19,7 @@ from maxwell.heat.settings import (
     HOP_LIMIT,
     VIEW_MAX,
 )
-from maxwell.heat.wire import HEADER_BYTES, PACKET_BYTES_MAX, PROBE, Kind
+from maxwell.heat.wire import HEADER_BYTES, PACKET_BYTES_MAX
 from maxwell.lab.heat.sim.alarm_propagation import spread_alarm
 from support.heat.alarm_rounds import rounds_limit
 from support.heat.helpers import KEYS, real_nodes, signed, stand_in_node
@@ -160,125 +159,3 @@ def test_the_queue_keeps_the_sixteen_most_urgent() -> None:
     queue = p._queue  # pyright: ignore[reportPrivateUsage]
     assert len(queue) == QUEUE_MAX
     assert {r.entry.node for r in queue} == set(range(24, 40))
-
-
-def test_swim_detects_failure_without_false_positives() -> None:
-    # One of ten failure detectors stops responding.
-    numbers = list(range(1, 11))
-    swims = {n: Swim(n, Random(n)) for n in numbers}
-    for n, swim in swims.items():
-        swim.watch([m for m in numbers if m != n])
-    dead = 10
-    for now in range(0, 75_000, 250):
-        for n, swim in swims.items():
-            if n == dead or swim.next_ms(now - 250) > now:
-                continue
-            deliver(swims, now, n, swim.tick(now), dead)
-    for n, swim in swims.items():
-        if n != dead:
-            assert swim.dead(dead), n
-            assert not any(swim.dead(m) for m in numbers if m != dead)
-            assert swim.health <= 2
-
-
-def deliver(
-    swims: dict[int, Swim], now: int, sender: int, messages: list[tuple[int, int, bytes]], dead: int
-) -> None:
-    waiting = [(sender, *m) for m in messages]
-    for _ in range(200):
-        if not waiting:
-            return
-        source, to, kind, payload = waiting.pop(0)
-        if to != dead:
-            answers = swims[to].receive(now, kind, source, bytes(HEADER_BYTES) + payload)
-            assert answers is not None
-            waiting += [(to, *a) for a in answers]
-
-
-def test_a_suspected_node_refutes() -> None:
-    a, b = Swim(1, Random(1)), Swim(2, Random(2))
-    a.watch([2])
-    b.watch([1])
-    a.tick(0)
-    a.tick(PERIOD_MS * 2)  # The probe times out.
-    assert a.suspected() == [2]
-    ping = a.tick(PERIOD_MS * 6)
-    assert ping
-    for to, kind, payload in ping:
-        assert to == 2
-        for _, answer, back in b.receive(0, kind, 1, bytes(HEADER_BYTES) + payload) or []:
-            a.receive(PERIOD_MS * 6, answer, 2, bytes(HEADER_BYTES) + back)
-    assert b.incarnation == 1
-    assert a.suspected() == []
-
-
-def time_declared_dead(*reports: tuple[int, int]) -> int:
-    """Returns the time at which node 1 declares node 9 dead after a failed probe.
-
-    Args:
-        reports: suspicion reports about node 9, as (sender, node whose probe failed).
-    """
-    swim = Swim(1, Random(1))
-    swim.watch([9])
-    swim.tick(0)
-    swim.tick(PERIOD_MS)
-    assert swim.suspected() == [9]
-    for sender, witness in reports:
-        update = UPDATE.pack(9, 0, SUSPECT)
-        if witness != sender:
-            update += UPDATE.pack(witness, 0, ALIVE)
-        swim.receive(PERIOD_MS, Kind.PING, sender, bytes(HEADER_BYTES) + PROBE.pack(1, 0) + update)
-    now = PERIOD_MS
-    while not swim.dead(9):
-        now += 10
-        swim.tick(now)
-    return now
-
-
-def test_only_independent_confirmations_shorten_suspicion() -> None:
-    """Neither the original report nor a relayed copy counts as a confirmation."""
-    alone = time_declared_dead()
-    assert time_declared_dead((2, 1)) == alone, "an echo is not a confirmation"
-    assert time_declared_dead((2, 1), (3, 1), (4, 1)) == alone
-    one = time_declared_dead((2, 2))
-    assert one < alone
-    assert (
-        time_declared_dead((2, 2), (2, 2)) == time_declared_dead((2, 2), (3, 2), (4, 2)) == one
-    ), "one witness, relayed"
-    two = time_declared_dead((2, 2), (3, 3))
-    assert two < one
-    assert time_declared_dead((4, 2), (4, 3)) == two, "relayed confirmations count"
-    assert time_declared_dead((2, 2), (3, 3), (4, 4)) == two, "two confirmations suffice"
-
-
-def test_relayed_suspicion_identifies_witness() -> None:
-    swim = Swim(2, Random(2))
-    swim.watch([1, 9])
-    received = PROBE.pack(2, 0) + UPDATE.pack(9, 0, SUSPECT)
-    (_, _, answer), *_ = swim.receive(0, Kind.PING, 1, bytes(HEADER_BYTES) + received) or []
-    assert updates(answer) == [(9, 0, SUSPECT), (1, 0, ALIVE)]
-
-
-def test_refutation_is_relayed() -> None:
-    """A node may never hear from a suspect directly, so refutations must be relayed."""
-    swim = Swim(2, Random(2))
-    swim.watch([1, 9])
-    for update in (UPDATE.pack(9, 0, SUSPECT), UPDATE.pack(9, 1, ALIVE)):
-        data = bytes(HEADER_BYTES) + PROBE.pack(2, 0) + update
-        (_, _, answer), *_ = swim.receive(0, Kind.PING, 1, data) or []
-    assert swim.suspected() == []
-    assert updates(answer) == [(9, 1, ALIVE)]
-
-
-def updates(payload: bytes) -> list[tuple[int, int, int]]:
-    return [UPDATE.unpack_from(payload, at) for at in range(PROBE.size, len(payload), UPDATE.size)]
-
-
-@settings(max_examples=200)
-@given(st.binary(max_size=120), st.integers(7, 9))
-def test_swim_tolerates_arbitrary_bytes(data: bytes, kind: int) -> None:
-    swim = Swim(1, Random(1))
-    swim.watch([2, 3])
-    swim.receive(0, kind, 2, bytes(HEADER_BYTES) + data)
-    swim.tick(0)
-    assert Kind.PING <= kind <= Kind.ACK

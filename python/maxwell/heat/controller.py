@@ -24,7 +24,6 @@ from maxwell.heat.counters import HeatCounters
 from maxwell.heat.events import Outputs, Packet, Reading, Timer, TimerKind
 from maxwell.heat.gossip import GossipView
 from maxwell.heat.gossip_entry import LN_PRICE_CLOSED
-from maxwell.heat.membership import Swim
 from maxwell.heat.overheat_alerts import DistressGossip
 from maxwell.heat.peer_quarantine import Quarantine
 from maxwell.heat.settings import HEAT_PERIOD_MS, HeatSettings
@@ -32,6 +31,7 @@ from maxwell.heat.signing import Verdict
 from maxwell.heat.wire import (
     DEAL,
     HEADER_BYTES,
+    RETIRED_KINDS,
     SIGNATURE_BYTES,
     SIGNED_KINDS,
     WITNESS,
@@ -107,7 +107,6 @@ class HeatNode:
 
         self.plane = view = GossipView(node, zone, near, verifier, rng, counters)
         self.quarantine = quarantine = Quarantine()
-        self.membership = Swim(node, rng)
         interval_ms = int(settings.distress_interval_s * 1_000)
         self.rumours = DistressGossip(node, verifier, rng, counters, interval_ms=interval_ms)
         self.rumours.nodes = nodes
@@ -116,7 +115,7 @@ class HeatNode:
         self._outbox = outbox = Outbox(signer, counters, boot=boot, nodes=nodes)
         self.host = host = parts.host(settings, counters, node, zone, nodes)
         self._audit = parts.audit(outbox, view, quarantine, counters, rng)
-        self.gossip = parts.gossip(host, outbox, view, quarantine, self.membership, rng, seeds)
+        self.gossip = parts.gossip(host, outbox, view, quarantine, rng, seeds)
         self.alerts = alerts = parts.alerts(host, outbox, view, self.gossip, self.rumours)
         self._offers = parts.offers(host, outbox, alerts, quarantine, counters, rng)
         self._targets = targets = parts.targets(host, view, alerts, quarantine, rng)
@@ -158,7 +157,6 @@ class HeatNode:
         phase = self._rng.random
         for kind, period_ms in (
             (TimerKind.HEAT, HEAT_PERIOD_MS),
-            (TimerKind.MEMBERSHIP, 2_000),
             (TimerKind.REBID, int(self.settings.rebid_s * 1_000)),
         ):
             self._outbox.set_timer(now_ms + int(phase() * period_ms), kind)
@@ -180,8 +178,6 @@ class HeatNode:
             self._audit.spread()
         elif kind == TimerKind.DISTRESS:
             self.alerts.on_timer(now_ms)
-        elif kind == TimerKind.MEMBERSHIP:
-            self.gossip.tick_membership(now_ms)
         elif kind == TimerKind.DECIDE:
             self._migration.decide(now_ms)
             self._migration.schedule(now_ms, self.gossip.delay_s)
@@ -210,14 +206,11 @@ class HeatNode:
                 plane.unknown.clear()
         elif kind == Kind.DISTRESS:
             self.alerts.receive(now_ms, data, header.entries, self._offers.consider)
-        elif Kind.PING <= kind <= Kind.ACK:
-            if not self.gossip.on_probe(now_ms, kind, sender, data):
-                counters.malformed += 1
         elif kind in SIGNED_KINDS:
             self._on_signed(now_ms, header, data)
         elif kind == Kind.PROOF:
             self.plane.receive_proof(data[HEADER_BYTES:])
-        elif kind != Kind.SHARE:  # Used by simulator policies.
+        elif kind != Kind.SHARE and kind not in RETIRED_KINDS:  # Simulator policies use SHARE.
             counters.malformed += 1
 
     def _on_signed(self, now_ms: int, header: Header, data: bytes) -> None:

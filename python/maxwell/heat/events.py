@@ -60,10 +60,9 @@ class TimerKind(IntEnum):
 
     HEAT = 1
     DISTRESS = 2
-    MEMBERSHIP = 3
-    DECIDE = 4
-    OFFER = 5
-    REBID = 6
+    DECIDE = 3
+    OFFER = 4
+    REBID = 5
 
 
 class Timer(NamedTuple):

@@ -17,8 +17,7 @@ any cluster size. Memory is bounded to 48 entries, 1,024 sequence numbers and 25
 
 These alternatives were rejected:
 
-- `kinship` 0.4.0 for membership. Opens its own sockets, so it cannot be simulated; tracks every
-  member; lets any key holder claim any name.
+- A failure detector such as SWIM. The report of a silent node expires, which is enough.
 - Cyclon-style peer sampling. Loses a peer reference with every lost packet.
 - Adaptive heartbeats. The relay rate is too delayed and noisy a signal.
 """

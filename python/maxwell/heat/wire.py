@@ -31,9 +31,6 @@ class Kind(IntEnum):
     RESERVE = 4
     GRANT = 5
     REFUSE = 6
-    PING = 7
-    PING_REQUEST = 8
-    ACK = 9
     WHO = 10
     """A request for public keys: a list of u64 node IDs."""
     KEY = 11
@@ -60,6 +57,8 @@ SIGNED_KINDS: Final = frozenset(
     }
 )
 """Kinds whose packet ends in the sender's signature over everything before it."""
+RETIRED_KINDS: Final = range(7, 10)
+"""The probes that nodes of 0.6.0 send. They need no answer."""
 
 
 class Header(NamedTuple):
@@ -77,8 +76,6 @@ class Header(NamedTuple):
 
 DEAL: Final = Struct("<QQHhI")
 """OFFER to REFUSE, HANDOVER, TAKEN: other party u64, process u64, watts u16, ln p i16, deal u32."""
-PROBE: Final = Struct("<QI")
-"""PING, PING_REQUEST, ACK: node u64, incarnation u32. Up to four `membership.UPDATE`s follow."""
 SHARE: Final = Struct("<dd")
 WITNESS: Final = Struct("<QH")
 """WITNESS: accused node u64, power discrepancy in watts u16."""

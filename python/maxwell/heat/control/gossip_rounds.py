@@ -1,4 +1,4 @@
-"""Runs gossip rounds and the failure detector, and averages the peers' temperatures."""
+"""Runs gossip rounds and averages the peers' temperatures."""
 
 from __future__ import annotations
 
@@ -15,15 +15,12 @@ if TYPE_CHECKING:
     from maxwell.heat.control.host_state import HostState
     from maxwell.heat.control.outbox import Outbox
     from maxwell.heat.gossip import GossipView
-    from maxwell.heat.membership import Swim
     from maxwell.heat.peer_quarantine import Quarantine
 
 DELAY_FILTER: Final = 0.05
 SEEDS_MAX: Final = 16
 SEED_CONTACT_PROBABILITY: Final = 1 / 16
 """Probability per second of sending this node's thermal report to a seed node."""
-PROBE_REFRESH_TICKS: Final = 3
-"""Failure detector ticks between updates of the list of peers to probe."""
 ACTUATION_DELAY_S: Final = 2.5
 """Control loop delay from filtering, slew limiting and migration, excluding gossip latency."""
 
@@ -37,7 +34,6 @@ class GossipRounds:
         outbox: Outbox,
         view: GossipView,
         quarantine: Quarantine,
-        membership: Swim,
         rng: Random,
         seeds: tuple[int, ...],
     ) -> None:
@@ -45,7 +41,6 @@ class GossipRounds:
         self._outbox = outbox
         self._view = view
         self._quarantine = quarantine
-        self._membership = membership
         self._rng = rng
         self._seeds = seeds
         self.delay_s = ACTUATION_DELAY_S + 2.5
@@ -53,7 +48,6 @@ class GossipRounds:
         self.seq = 0
         """The sequence number of this node's latest entry."""
         self._prev = 0
-        self._membership_ticks = 0
 
     def add_seeds(self, nodes: list[int]) -> None:
         """Adds bootstrap nodes to contact when few peers are known, keeping the latest sixteen."""
@@ -111,21 +105,3 @@ class GossipRounds:
         if self._host.h_mean is not None:
             age_s = now_ms / 1_000 - sum([k.birth_ms for k in known]) / len(known) / 1_000
             self.delay_s += (ACTUATION_DELAY_S + age_s - self.delay_s) * DELAY_FILTER
-
-    def tick_membership(self, now_ms: int) -> None:
-        """Runs the failure detector and schedules its next turn."""
-        membership = self._membership
-        self._membership_ticks += 1
-        if self._membership_ticks % PROBE_REFRESH_TICKS == 1:
-            membership.watch(self._view.table)
-        for to, kind, payload in membership.tick(now_ms):
-            self._outbox.send(to, Kind(kind), payload)
-        due = max(membership.next_ms(now_ms), now_ms + 50)
-        self._outbox.set_timer(due, TimerKind.MEMBERSHIP)
-
-    def on_probe(self, now_ms: int, kind: int, sender: int, data: bytes) -> bool:
-        """Answers a failure detector packet; returns False if it is malformed."""
-        responses = self._membership.receive(now_ms, kind, sender, data)
-        for to, response_kind, payload in responses or ():
-            self._outbox.send(to, Kind(response_kind), payload)
-        return responses is not None

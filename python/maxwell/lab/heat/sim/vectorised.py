@@ -1,8 +1,8 @@
 """A vectorised approximation of the thermal controller for 10,000 to 100,000 nodes.
 
 Applies the production control rules to arrays every 500 ms, using the simulator's thermal model. It
-omits packets (peer data is instead 0.5 to 5.5 s old), signatures, membership, dishonest nodes and
-network faults. Alarm propagation uses the production code up to 10,000 nodes and arrays beyond.
+omits packets (peer data is instead 0.5 to 5.5 s old), signatures, dishonest nodes and network
+faults. Alarm propagation uses the production code up to 10,000 nodes and arrays beyond.
 `tests/lab/heat/test_sim.py` compares both simulators at 100 nodes.
 """
 
