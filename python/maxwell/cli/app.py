@@ -12,6 +12,7 @@ import click
 
 from maxwell.cli import EXIT_INTERNAL, EXIT_INTERRUPTED, EXIT_PIPE
 from maxwell.cli.options.help_layout import (
+    HintedUsage,
     ShortPage,
     TwoLevelHelp,
     print_short_page,
@@ -182,7 +183,7 @@ class LazyGroup(TwoLevelHelp, click.Group):
                 if close
                 else f"available subcommands: {', '.join(SUBCOMMANDS)}"
             )
-        raise UnknownSubcommand(word, hint)
+        raise HintedUsage(f"unknown subcommand {word!r}", hint)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Completes subcommand names without importing their modules."""
@@ -213,14 +214,6 @@ def _summaries(groups: Mapping[str, Iterable[str]]) -> dict[str, list[tuple[str,
     return {
         heading: [(name, SUBCOMMANDS[name]) for name in names] for heading, names in groups.items()
     }
-
-
-class UnknownSubcommand(click.UsageError):
-    """Usage error for an unknown subcommand."""
-
-    def __init__(self, word: str, hint: str) -> None:
-        super().__init__(f"unknown subcommand {word!r}")
-        self.hint = hint
 
 
 @click.group(

@@ -21,7 +21,7 @@ from maxwell.util.address_space import limit_bytes, limit_hint, with_limit_hint
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
     from maxwell.energy.calibrate import Calibration
 
@@ -66,31 +66,27 @@ def run_checks(host: HostPaths | None = None) -> Iterator[Check]:
     from maxwell.cli.doctor_vm_checks import check_images, check_monitor
 
     paths = HostPaths() if host is None else host
-    checks: tuple[Callable[[], Check], ...] = (
-        check_engine,
-        check_command,
-        check_cell,
-        check_cores,
-        lambda: check_rapl(paths),
-        lambda: check_hwmon(paths),
-        lambda: check_temperature(paths),
-        check_gpu,
-        check_model,
-        lambda: check_kvm(Path("/dev/kvm")),
-        lambda: check_clock(paths),
-        check_open_files,
-        check_address_space,
-        lambda: check_shared_memory(Path("/dev/shm")),  # noqa: S108
-        lambda: check_cgroup(paths),
-        lambda: check_kernel_scheduler(paths),
-        check_confine,
-        check_monitor,
-        check_images,
-        check_samples,
-        check_cache,
-    )
-    for check in checks:
-        yield check()
+    yield check_engine()
+    yield check_command()
+    yield check_cell()
+    yield check_cores()
+    yield check_rapl(paths)
+    yield check_hwmon(paths)
+    yield check_temperature(paths)
+    yield check_gpu()
+    yield check_model()
+    yield check_kvm(Path("/dev/kvm"))
+    yield check_clock(paths)
+    yield check_open_files()
+    yield check_address_space()
+    yield check_shared_memory(Path("/dev/shm"))  # noqa: S108
+    yield check_cgroup(paths)
+    yield check_kernel_scheduler(paths)
+    yield check_confine()
+    yield check_monitor()
+    yield check_images()
+    yield check_samples()
+    yield check_cache()
 
 
 def check_engine() -> Check:

@@ -12,7 +12,8 @@ import click
 from maxwell.batch.runs.launch import NewRun, RunOptions
 from maxwell.batch.runs.sandboxes import RunSandboxes
 from maxwell.cli.commands.submit import build_work, send_work
-from maxwell.cli.options.workload_argument import HintedUsage, is_command_target, is_fleet
+from maxwell.cli.options.help_layout import HintedUsage
+from maxwell.cli.options.workload_argument import is_command_target, is_fleet
 from maxwell.cli.ui.console import print_json
 from maxwell.cli.ui.run_notices import RunNotices
 from maxwell.config import process_name

@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from io import TextIOWrapper
 from typing import TYPE_CHECKING, Literal
 
-from maxwell.cli.options.workload_argument import HintedUsage
+from maxwell.cli.options.help_layout import HintedUsage
 from maxwell.config.job_rules import is_enabled, requests_vm
 
 if TYPE_CHECKING:

@@ -5,14 +5,13 @@ from __future__ import annotations
 import click
 from click.shell_completion import get_completion_class
 
-from maxwell.cli.options.output_flags import Settings, common_options
+from maxwell.cli.options.output_flags import common_options
 
 
 @click.command()
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 @common_options
-@click.pass_obj
-def command(settings: Settings, *, shell: str) -> int:
+def command(*, shell: str) -> int:
     """Print a shell completion script.
 
     \b
@@ -22,7 +21,6 @@ def command(settings: Settings, *, shell: str) -> int:
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     from maxwell.cli.app import program
 
-    del settings
     kind = get_completion_class(shell)
     assert kind is not None
     click.echo(kind(program, {}, "maxwell", "_MAXWELL_COMPLETE").source())

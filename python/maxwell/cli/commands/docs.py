@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from maxwell.cli.options.output_flags import Settings, common_options
+from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import print_data, stdout_console
 from maxwell.errors import ConfigError, choices_hint
 
@@ -17,10 +17,8 @@ from maxwell.errors import ConfigError, choices_hint
 @click.argument("page", required=False)
 @click.option("--path", is_flag=True, help="Print the path of PAGE, or of the manual's directory.")
 @common_options
-@click.pass_obj
-def command(settings: Settings, *, page: str | None, path: bool) -> int:
+def command(*, page: str | None, path: bool) -> int:
     """Show a page of the manual, such as fleet-file. Without PAGE, list all pages."""
-    del settings
     root = Path(str(files("maxwell"))).joinpath("docs")
     if page is None:
         if path:

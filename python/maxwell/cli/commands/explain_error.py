@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from maxwell.cli.options.output_flags import Settings, common_options
+from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import print_data
 from maxwell.error_catalog import EXPLANATIONS
 from maxwell.errors import explain
@@ -14,10 +14,8 @@ from maxwell.errors import explain
 @click.argument("code", required=False)
 @click.option("--json", is_flag=True, help="Print as JSON.")
 @common_options
-@click.pass_obj
-def command(settings: Settings, *, code: str | None, json: bool) -> int:
+def command(*, code: str | None, json: bool) -> int:
     """Explain an error code, such as MX1202, or list all codes."""
-    del settings
     shown = EXPLANATIONS if code is None else {code.strip().upper(): explain(code)}
     if json:
         import msgspec

@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 import sys
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -25,7 +25,6 @@ from maxwell.views.number_format import uncertainty
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
     from pathlib import Path
-    from types import FrameType
 
     from rich.table import Table
 
@@ -322,12 +321,7 @@ def _save_sweep(directory: Path, result: Sweep) -> None:
 @contextmanager
 def _interruptible() -> Generator[None]:
     """Turns SIGTERM into KeyboardInterrupt so that child processes are cleaned up."""
-
-    def stop(number: int, frame: FrameType | None) -> NoReturn:
-        del number, frame
-        raise KeyboardInterrupt
-
-    before = signal.signal(signal.SIGTERM, stop)
+    before = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         yield
     finally:

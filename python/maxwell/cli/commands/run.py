@@ -11,7 +11,7 @@ import click
 
 from maxwell.batch.runs.directories import claim_run_directory, select_run_directory
 from maxwell.cli import EXIT_INTERNAL, EXIT_PIPE
-from maxwell.cli.options.help_layout import Option, options_under
+from maxwell.cli.options.help_layout import HintedUsage, Option, options_under
 from maxwell.cli.options.image_cache import image_cache_option
 from maxwell.cli.options.job import (
     batch_flags,
@@ -25,7 +25,6 @@ from maxwell.cli.options.job import (
 )
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.workload_argument import (
-    HintedUsage,
     TargetCommand,
     is_command_target,
     is_fleet,

@@ -6,13 +6,12 @@ from importlib.resources import files
 
 import click
 
-from maxwell.cli.options.output_flags import Settings, common_options
+from maxwell.cli.options.output_flags import common_options
 
 
 @click.command()
 @common_options
-@click.pass_obj
-def command(settings: Settings) -> int:
+def command() -> int:
     """Print the directory of the C headers for Wasm guests.
 
     Add this directory to the include path to compile a guest that uses "maxwell.h". See `maxwell
@@ -22,6 +21,5 @@ def command(settings: Settings) -> int:
     Examples:
       python -m ziglang cc -target wasm32-wasi -I "$(maxwell sdk)" a.c -o a.wasm
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
-    del settings
     click.echo(str(files("maxwell").joinpath("sdk")))
     return 0

@@ -6,25 +6,22 @@ import os
 
 import click
 
-from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.console import print_json
+from maxwell.cli.options.output_flags import common_options
+from maxwell.cli.ui.console import print_json, print_warning
 
 
 @click.command()
 @click.option("--json", is_flag=True, help="Print as JSON, with the path of the private key.")
 @common_options
-@click.pass_obj
-def command(settings: Settings, *, json: bool) -> int:
+def command(*, json: bool) -> int:
     """Print the node's public signing key.
 
     Generates a key pair if none exists. Send the public key to auditors over a trusted channel, so
     that they can run `maxwell audit DIR --key KEY`.
     """
-    from maxwell.cli.ui.console import print_warning
     from maxwell.market.receipts.key import format_public_key, key_path, node_signer
     from maxwell.records.api.state_dir import NODE_VARIABLE
 
-    del settings
     if os.environ.get(NODE_VARIABLE, "").startswith("https://"):
         print_warning(
             f"this is this machine's key, not that of the node in {NODE_VARIABLE}; "

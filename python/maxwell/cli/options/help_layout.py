@@ -19,6 +19,14 @@ if TYPE_CHECKING:
 OTHER_HEADING: Final = "Options"
 
 
+class HintedUsage(click.UsageError):
+    """A usage error with a custom hint."""
+
+    def __init__(self, message: str, hint: str) -> None:
+        super().__init__(message)
+        self.hint = hint
+
+
 class Option(click.Option):
     """An option that `--help` lists under a heading."""
 

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from maxwell.cli.options.env_vars import parse_variables
 from maxwell.cli.options.help_layout import Option
 from maxwell.cli.options.workload_argument import TargetArgument
 from maxwell.config.job_options import BATCHES, FLAG_NAMES, options_of
@@ -232,7 +231,7 @@ def read_variables(texts: Sequence[str], files: Sequence[str]) -> dict[str, str]
     `--env NAME` without a value copies the variable from this process's environment.
 
     Raises:
-        ConfigError: MX1004 when there is no such variable; any error of `read_env_file`.
+        ConfigError: MX1004 for an unset variable or an empty name; any error of `read_env_file`.
     """
     variables: dict[str, str] = {}
     for file in files:
@@ -247,4 +246,13 @@ def read_variables(texts: Sequence[str], files: Sequence[str]) -> dict[str, str]
                 hint="set a value with --env NAME=VALUE",
             )
         variables[name] = os.environ[name]
-    return variables | parse_variables(text for text in texts if "=" in text)
+    for text in (text for text in texts if "=" in text):
+        name, _, value = text.partition("=")
+        if not name:
+            raise ConfigError(
+                f"--env: expected NAME=VALUE, got {text!r}",
+                code="MX1004",
+                hint="pass a name and a value, such as --env LANG=C",
+            )
+        variables[name] = value
+    return variables

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from maxwell.cli.options.help_layout import Command
+from maxwell.cli.options.help_layout import Command, HintedUsage
 from maxwell.errors import ModuleError
 
 if TYPE_CHECKING:
@@ -119,14 +119,6 @@ def _submit_option(context: click.Context, flag: str) -> click.Parameter | None:
     if submit is None:
         return None
     return next((parameter for parameter in submit.params if flag in parameter.opts), None)
-
-
-class HintedUsage(click.UsageError):
-    """A usage error with a custom hint."""
-
-    def __init__(self, message: str, hint: str) -> None:
-        super().__init__(message)
-        self.hint = hint
 
 
 def is_command_target(context: click.Context, target: str, args: Sequence[str]) -> bool:

@@ -55,12 +55,10 @@ def stderr_console() -> Console:
 
 def _console(*, stderr: bool) -> Console:
     """Creates a rich console, which honours NO_COLOR, TERM and COLUMNS."""
-    from os import environ
-
     from rich.console import Console
 
     stream = sys.stderr if stderr else sys.stdout
-    width = None if stream.isatty() or "COLUMNS" in environ else WIDTH_WITHOUT_TERMINAL
+    width = None if stream.isatty() or "COLUMNS" in os.environ else WIDTH_WITHOUT_TERMINAL
     return Console(stderr=stderr, width=width, highlight=False, markup=False, emoji=False)
 
 

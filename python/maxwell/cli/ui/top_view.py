@@ -190,7 +190,6 @@ def _columns(shown: Sequence[Process], all_processes: Sequence[Process]) -> list
     memory = [format_bytes(p.memory_bytes) for p in shown]
     columns.insert(-2, Column(title="memory", cells=memory, rank=4, fixed=9))
     is_cluster = any(p.node for p in all_processes)
-    columns = [column for column in columns if column.title != "account"]
     if is_cluster or any(p.account != "default" for p in all_processes):
         columns.insert(
             1, Column(title="payer", cells=[payer(p) for p in shown], rank=1, justify="left")
