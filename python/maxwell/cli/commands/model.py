@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -70,19 +70,18 @@ def import_options(function: Callable[..., object]) -> Callable[..., object]:
     return function
 
 
-def quantisation_options(
-    calibration: Path | None,
-    percentile: float | None,
-    per_tensor: bool,
-    rescale_dead_channels: bool,
-) -> dict[str, object]:
-    """Returns the values of `import_options` by name, for `reject_options`."""
-    return {
-        "--calibration": calibration,
-        "--percentile": percentile,
-        "--per-tensor": per_tensor,
-        "--rescale-dead-channels": rescale_dead_channels,
-    }
+class ImportFlags(NamedTuple):
+    """The values of `import_options`."""
+
+    calibration: Path | None
+    percentile: float | None
+    per_tensor: bool
+    rescale_dead_channels: bool
+
+    @property
+    def options(self) -> dict[str, object]:
+        """The values by flag, for `reject_options`."""
+        return {f"--{name.replace('_', '-')}": value for name, value in self._asdict().items()}
 
 
 def security_option(
@@ -119,14 +118,7 @@ def is_transformer(reference: str) -> bool:
 
 
 def import_model(
-    stages: Stages,
-    file: Path,
-    calibration: Path | None,
-    percentile: float | None,
-    per_tensor: bool,
-    rescale_dead_channels: bool,
-    *,
-    hiding: bool = False,
+    stages: Stages, file: Path, flags: ImportFlags, *, hiding: bool = False
 ) -> Network:
     """Imports an ONNX file and warns if it was calibrated on synthetic inputs."""
     from maxwell.proofs.importer import STANDARD, load_onnx
@@ -134,13 +126,13 @@ def import_model(
     from maxwell.proofs.quantisation_calibration import Options
 
     options = Options(
-        method="minmax" if percentile is None else "percentile",
-        percentile=99.99 if percentile is None else percentile,
-        per_channel=not per_tensor,
-        rescale_dead_channels=rescale_dead_channels,
+        method="minmax" if flags.percentile is None else "percentile",
+        percentile=99.99 if flags.percentile is None else flags.percentile,
+        per_channel=not flags.per_tensor,
+        rescale_dead_channels=flags.rescale_dead_channels,
         hiding=hiding,
     )
-    samples = None if calibration is None else load_array(calibration)
+    samples = None if flags.calibration is None else load_array(flags.calibration)
     with stages.stage("import", f"importing {file}"):
         network = load_onnx(
             file,
@@ -180,14 +172,11 @@ def register(
     settings: Settings,
     *,
     file: str,
-    calibration: Path | None,
-    percentile: float | None,
-    per_tensor: bool,
-    rescale_dead_channels: bool,
     zk: bool,
     openings: int | None,
     security: int,
     json: bool,
+    **imports: Any,  # noqa: ANN401 - `ImportFlags` has the types
 ) -> int:
     """Import a model and add it to the local store.
 
@@ -201,22 +190,17 @@ def register(
     from maxwell.proofs.prover import Model
     from maxwell.proofs.transformers.hub_files import HUB_PREFIX
 
-    path = Path(file)
+    path, flags = Path(file), ImportFlags(**imports)
     if file.startswith(HUB_PREFIX) or path.is_dir():
         from maxwell.cli.commands.model_transformer import register_transformer
 
-        reject_options(
-            quantisation_options(calibration, percentile, per_tensor, rescale_dead_channels),
-            "a transformer",
-        )
+        reject_options(flags.options, "a transformer")
         model = register_transformer(settings, file, zk=zk, openings=openings, security=security)
         directory, agreement = model.files.directory, {"agreement": model.agreement}
     else:
         _check_model_file(file)
         stages = Stages(settings)
-        network = import_model(
-            stages, path, calibration, percentile, per_tensor, rescale_dead_channels, hiding=zk
-        )
+        network = import_model(stages, path, flags, hiding=zk)
         weights = sum(0 if w is None else w.size for w in network.proof_model.weights)
         with stages.stage("commit", f"committing to {weights:,} weights"):
             model = Model(network, hiding=zk, openings=openings or TOTAL_DEFAULT, security=security)
@@ -297,11 +281,8 @@ def inspect(
     settings: Settings,
     *,
     file: str,
-    calibration: Path | None,
-    percentile: float | None,
-    per_tensor: bool,
-    rescale_dead_channels: bool,
     json: bool,
+    **imports: Any,  # noqa: ANN401 - `ImportFlags` has the types
 ) -> int:
     """Show a model's structure and digest.
 
@@ -314,21 +295,16 @@ def inspect(
     from maxwell.proofs import native_backend
     from maxwell.proofs.model_store import ModelStore
 
-    store = ModelStore()
+    store, flags = ModelStore(), ImportFlags(**imports)
     if is_transformer(file):
         from maxwell.cli.commands.model_transformer import inspect_transformer
 
-        reject_options(
-            quantisation_options(calibration, percentile, per_tensor, rescale_dead_channels),
-            "a transformer",
-        )
+        reject_options(flags.options, "a transformer")
         inspect_transformer(store, file, json=json)
         return 0
     if is_onnx_file(file):
         stages = Stages(settings)
-        network = import_model(
-            stages, Path(file), calibration, percentile, per_tensor, rescale_dead_channels
-        )
+        network = import_model(stages, Path(file), flags)
         with stages.stage("commit", "committing to the weights"):
             registered = native_backend.register(network.proof_model)
         digest, header, openings = registered.digest.hex(), registered.header, None

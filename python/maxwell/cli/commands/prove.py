@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import hashlib
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from maxwell.cli.commands.model import (
+    ImportFlags,
     import_model,
     import_options,
     is_onnx_file,
     is_transformer,
     print_proofs_left,
-    quantisation_options,
     security_option,
 )
 from maxwell.cli.options.help_layout import Command
@@ -92,11 +92,8 @@ def command(
     hide_input: bool,
     opening: Path | None,
     context: str,
-    calibration: Path | None,
-    percentile: float | None,
-    per_tensor: bool,
-    rescale_dead_channels: bool,
     json: bool,
+    **imports: Any,  # noqa: ANN401 - `ImportFlags` has the types
 ) -> int:
     """Run a model on an input and write a proof of the result.
 
@@ -122,6 +119,7 @@ def command(
       maxwell prove model.onnx x.npy -o result.proof --zk --hide-input
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     flags = PromptFlags(prompt, prompt_file, system, raw, max_tokens)
+    import_flags = ImportFlags(**imports)
     bound_to = parse_hex(context, "--context")
     sampling = {"--temperature": temperature or None, "--top-p": top_p, "--top-k": top_k}
     _reject_unsupported(sampling, sample_layers=sample_layers is not None)
@@ -135,10 +133,7 @@ def command(
                 hint="the prompt and the reply are always public; --zk hides only the weights and "
                 "activations",
             )
-        onnx_options = quantisation_options(
-            calibration, percentile, per_tensor, rescale_dead_channels
-        )
-        reject_options(onnx_options | {"--opening": opening}, "a transformer")
+        reject_options(import_flags.options | {"--opening": opening}, "a transformer")
         hint = "pass text with --prompt or --prompt-file"
         reject_options({f"the argument {str(x)!r:.60}": x}, "a transformer", hint)
         if not flags.has_prompt:
@@ -165,9 +160,8 @@ def command(
         _check_default_opening_path(secret)
     stages = Stages(settings)
     data = load_array(x)
-    import_args = (calibration, percentile, per_tensor, rescale_dead_channels)
     registered = _resolve_model(
-        stages, model, data, import_args, zk=zk, security=security, hide_input=hide_input
+        stages, model, data, import_flags, zk=zk, security=security, hide_input=hide_input
     )
     network = registered.network
     with stages.stage("prove", f"proving {network.proof_model.macs():,} multiplications"):
@@ -272,7 +266,7 @@ def _resolve_model(
     stages: Stages,
     reference: str,
     data: NDArray[np.generic],
-    import_args: tuple[Path | None, float | None, bool, bool],
+    import_flags: ImportFlags,
     *,
     zk: bool,
     security: int | None,
@@ -282,7 +276,6 @@ def _resolve_model(
 
     Args:
         data: Input to validate against the model.
-        import_args: Calibration file, percentile and quantisation flags for an import.
         security: Minimum security of a registered model, or the level at which to register a
             file, in bits; None for any.
     """
@@ -297,7 +290,7 @@ def _resolve_model(
     if not is_onnx_file(reference):
         digest = store.find(reference, hiding=zk, security=security)
         store.check_settings(digest, hiding=zk, security=security)
-    elif import_args == (None, None, False, False):
+    elif not any(import_flags):
         source = hashlib.sha256(read_bytes(path)).hexdigest()
         digest = store.find_source(source, hiding=zk, security=security or 0)
     hides = zk if digest is None else store.about(digest).hiding
@@ -312,7 +305,7 @@ def _resolve_model(
         store.load(digest).to_ints(data)
         with stages.stage("commit", "committing to the weights"):
             return Model.stored(digest, store)
-    network = import_model(stages, path, *import_args, hiding=zk)
+    network = import_model(stages, path, import_flags, hiding=zk)
     network.to_ints(data)
     with stages.stage("commit", "committing to the weights"):
         model = Model(network, hiding=zk, security=security or SECURITY_DEFAULT)
