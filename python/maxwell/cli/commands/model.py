@@ -21,7 +21,7 @@ from maxwell.cli.ui.console import (
     print_warning,
     printable,
 )
-from maxwell.cli.ui.stage_progress import Stages
+from maxwell.cli.ui.step_progress import Stages
 from maxwell.errors import ProofError
 from maxwell.proofs.openings import (
     TOTAL_DEFAULT,

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.stage_progress import Stages
+from maxwell.cli.ui.step_progress import Stages
 from maxwell.errors import ProofError, choices_hint
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ import click
 from maxwell.cli.commands.model import print_proofs_left
 from maxwell.cli.ui import transformer_inspect_output as output
 from maxwell.cli.ui.console import print_data, print_json, print_note, print_warning
-from maxwell.cli.ui.stage_progress import Stages
+from maxwell.cli.ui.step_progress import Stages
 from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.openings import TOTAL_TRANSFORMER_DEFAULT
 from maxwell.proofs.transformers.hub_files import HUB_PREFIX

@@ -15,7 +15,7 @@ from maxwell.cli.options.prompt_flags import reject_options
 from maxwell.cli.ui import transformer_proof_output as output
 from maxwell.cli.ui.console import print_note
 from maxwell.cli.ui.proved_text import escape_invisible
-from maxwell.cli.ui.stage_progress import Stages
+from maxwell.cli.ui.step_progress import Stages
 from maxwell.energy.cgroup_limits import group_limits
 from maxwell.errors import ProofError
 from maxwell.proofs.transformers.model import TransformerModel

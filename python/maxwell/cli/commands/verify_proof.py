@@ -12,7 +12,7 @@ from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.prompt_flags import PromptFlags, prompt_options, reject_options
 from maxwell.cli.ui.console import print_maxwell_error, print_note
-from maxwell.cli.ui.stage_progress import Stages
+from maxwell.cli.ui.step_progress import Stages
 from maxwell.errors import ProofError
 from maxwell.proofs.transformers.catalog import check_hub_digest, hub_digests, load_catalog
 from maxwell.proofs.transformers.hub_files import HUB_PREFIX

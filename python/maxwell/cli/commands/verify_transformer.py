@@ -15,7 +15,7 @@ from maxwell.proofs.transformers.catalog import load_catalog
 if TYPE_CHECKING:
     from maxwell.cli.options.output_flags import Settings
     from maxwell.cli.options.prompt_flags import PromptFlags
-    from maxwell.cli.ui.stage_progress import Stages
+    from maxwell.cli.ui.step_progress import Stages
     from maxwell.proofs.transformers.proof import TransformerProof
 
 
