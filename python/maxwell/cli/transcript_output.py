@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import sys
 from itertools import chain
 from typing import TYPE_CHECKING
 
 from maxwell.cli.commands.why import chosen_run, process_of_node
-from maxwell.cli.ui.console import print_note, print_warning
+from maxwell.cli.ui.console import print_lines, print_note, print_warning
 from maxwell.errors import ConfigError
 from maxwell.records.call_list import CallGap
 from maxwell.records.run_directory import RunDirectory
@@ -50,8 +49,7 @@ def print_transcript(
             print_note(f"no model calls are recorded for {name}")
         return
     items = chain([first], items)
-    for line in _json_lines(items) if as_json else turn_lines(turns(items)):
-        sys.stdout.write(f"{line}\n")
+    print_lines(_json_lines(items) if as_json else turn_lines(turns(items)))
 
 
 def _items_of(job: ProcessReader) -> Iterator[Exchange | CallGap]:

@@ -10,7 +10,7 @@ import click
 from maxwell.cli.cluster_status import printing_unreached, warn_if_incomplete, warn_of_unreached
 from maxwell.cli.daemon_connection import connect, json_option, node_option
 from maxwell.cli.options.output_flags import common_options
-from maxwell.cli.ui.console import print_json, print_warning, terminal_width
+from maxwell.cli.ui.console import print_json, print_lines, print_warning, terminal_width
 
 if TYPE_CHECKING:
     from maxwell.records.api.models import Account
@@ -151,7 +151,7 @@ def show_supply(*, json: bool, node: str | None) -> int:
         return 0
     from maxwell.views.credit_supply_format import supply_lines
 
-    sys.stdout.writelines(f"{line}\n" for line in supply_lines(supply))
+    print_lines(supply_lines(supply))
     return 0
 
 
@@ -161,6 +161,4 @@ def _show(accounts: list[Account], *, json: bool) -> None:
         return
     from maxwell.views.process_list_format import account_lines
 
-    sys.stdout.writelines(
-        f"{line}\n" for line in account_lines(accounts, terminal_width(sys.stdout))
-    )
+    print_lines(account_lines(accounts, terminal_width(sys.stdout)))

@@ -9,7 +9,7 @@ import click
 
 from maxwell.batch.runs.directories import RUNS_DIRECTORY
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.console import print_data, print_error, print_json, printable
+from maxwell.cli.ui.console import labelled_grid, print_data, print_error, print_json, printable
 from maxwell.errors import ConfigError
 from maxwell.records.run_directory import latest_run_directory
 
@@ -128,11 +128,9 @@ def _show(audit: Audit, settings: Settings) -> None:
 
 
 def _show_checks(audit: Audit) -> None:
-    from rich.table import Table
     from rich.text import Text
 
-    table = Table.grid(padding=(0, 2, 0, 0))
-    table.add_column(style="bold", no_wrap=True)
+    table = labelled_grid()
     table.add_column(no_wrap=True)
     table.add_column(overflow="fold")
     for check in audit.checks:
@@ -148,7 +146,6 @@ def _show_checks(audit: Audit) -> None:
 
 def _show_findings(audit: Audit) -> None:
     """Prints a batch's score, and what the audit does not show."""
-    from rich.table import Table
     from rich.text import Text
 
     from maxwell.batch.views.signed_score_format import score_rows
@@ -162,8 +159,7 @@ def _show_findings(audit: Audit) -> None:
     rows += [("note", note) for note in audit.notes]
     if not rows:
         return
-    table = Table.grid(padding=(0, 2, 0, 0))
-    table.add_column(style="bold", no_wrap=True)
+    table = labelled_grid()
     table.add_column(overflow="fold")
     table.add_row()
     for label, text in rows:

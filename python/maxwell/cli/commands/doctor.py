@@ -9,7 +9,7 @@ import click
 
 from maxwell.cli import EXIT_INTERRUPTED
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.console import print_data, print_note, printable
+from maxwell.cli.ui.console import labelled_grid, print_data, print_note, printable
 
 if TYPE_CHECKING:
     from maxwell.cli.doctor_checks import Check
@@ -86,11 +86,9 @@ def command(
 
 
 def _print_table(checks: list[Check]) -> None:
-    from rich.table import Table
     from rich.text import Text
 
-    table = Table.grid(padding=(0, 2, 0, 0))
-    table.add_column(style="bold", no_wrap=True)
+    table = labelled_grid()
     table.add_column(no_wrap=True)
     table.add_column()
     for check in checks:

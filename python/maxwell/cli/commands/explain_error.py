@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from maxwell.cli.options.output_flags import common_options
-from maxwell.cli.ui.console import print_data
+from maxwell.cli.ui.console import labelled_grid, print_data
 from maxwell.error_catalog import EXPLANATIONS
 from maxwell.errors import explain
 
@@ -22,10 +22,8 @@ def command(*, code: str | None, json: bool) -> int:
 
         click.echo(msgspec.json.encode(shown))
         return 0
-    from rich.table import Table
 
-    table = Table.grid(padding=(0, 2, 0, 0))
-    table.add_column(style="bold", no_wrap=True)
+    table = labelled_grid()
     table.add_column()
     for key, text in shown.items():
         table.add_row(key, text if code is not None else f"{text.split('. ')[0].rstrip('.')}.")

@@ -14,7 +14,7 @@ import click
 from maxwell.cli.cluster_status import printing_unreached, warn_if_incomplete, warn_of_unreached
 from maxwell.cli.daemon_connection import connect, json_option, node_option
 from maxwell.cli.options.output_flags import common_options
-from maxwell.cli.ui.console import print_json, print_warning, terminal_width
+from maxwell.cli.ui.console import print_json, print_lines, print_warning, terminal_width
 from maxwell.errors import ConfigError, MaxwellError
 from maxwell.records.limit_pairs import UNLIMITED_UJ, mismatch_warnings
 
@@ -132,8 +132,7 @@ def limit(
     if json:
         print_json(raised)
     else:
-        lines = grant_lines([raised], terminal_width(sys.stdout))
-        sys.stdout.writelines(f"{line}\n" for line in lines)
+        print_lines(grant_lines([raised], terminal_width(sys.stdout)))
     return 0
 
 
@@ -303,7 +302,7 @@ def show(*, token: str | None, json: bool, node: str | None) -> int:
     if json:
         print_json({"token": grant, "node": status, "refusal": refusal or None})
     else:
-        sys.stdout.writelines(f"{line}\n" for line in _lines(grant, status, refusal))
+        print_lines(_lines(grant, status, refusal))
     return 0
 
 
@@ -325,7 +324,7 @@ def ls(*, json: bool, node: str | None) -> int:
         return 0
     from maxwell.views.grant_list_format import grant_lines
 
-    sys.stdout.writelines(f"{line}\n" for line in grant_lines(grants, terminal_width(sys.stdout)))
+    print_lines(grant_lines(grants, terminal_width(sys.stdout)))
     return 0
 
 

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from maxwell.cli.cluster_status import UNKNOWN_ROUTE, read_membership
 from maxwell.cli.daemon_connection import connect, json_option, node_option
 from maxwell.cli.options.output_flags import common_options
-from maxwell.cli.ui.console import print_json, print_warning, terminal_width
+from maxwell.cli.ui.console import print_json, print_lines, print_warning, terminal_width
 from maxwell.errors import MaxwellError, NodeError
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ def ls(*, json: bool, node: str | None) -> int:
 
     width = terminal_width(sys.stdout)
     lines = node_lines(found, width) if isinstance(found, list) else standalone_lines(found, width)
-    sys.stdout.writelines(f"{line}\n" for line in lines)
+    print_lines(lines)
     return 0
 
 

@@ -16,7 +16,7 @@ from maxwell.cli.daemon_connection import (
     node_option,
 )
 from maxwell.cli.options.output_flags import common_options
-from maxwell.cli.ui.console import print_json, print_warning, terminal_width
+from maxwell.cli.ui.console import print_json, print_lines, print_warning, terminal_width
 
 if TYPE_CHECKING:
     from maxwell.cli.options.output_flags import Settings
@@ -63,9 +63,7 @@ def command(
         from maxwell.batch.views.summary import process_lines
         from maxwell.views.status_text import wait_notices
 
-        sys.stdout.writelines(
-            f"{line}\n" for line in process_lines(processes, terminal_width(sys.stdout))
-        )
+        print_lines(process_lines(processes, terminal_width(sys.stdout)))
         sys.stdout.flush()
         for notice in wait_notices(processes).values():
             print_warning(notice)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.console import print_data, print_json, print_note
+from maxwell.cli.ui.console import labelled_grid, print_data, print_json, print_note
 from maxwell.records.run_directory import RunDirectory
 from maxwell.util.user_file_io import write_file
 
@@ -246,10 +246,8 @@ def _show_all(receipts: list[Receipt], *, json: bool) -> None:
 
 
 def _show_one(receipt: Receipt) -> None:
-    from rich.table import Table
 
-    table = Table.grid(padding=(0, 2, 0, 0))
-    table.add_column(style="bold", no_wrap=True)
+    table = labelled_grid()
     table.add_column(no_wrap=True)
     table.add_column(justify="right")
     for key, value in _receipt_json(receipt).items():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -25,7 +24,7 @@ from maxwell.cli.run_starter import (
     reject_image_cache_max,
     wait_option,
 )
-from maxwell.cli.ui.console import print_json
+from maxwell.cli.ui.console import print_json, print_lines
 from maxwell.config.job_options import BATCHES, HEADINGS
 
 if TYPE_CHECKING:
@@ -103,5 +102,5 @@ def command(
     if json:
         print_json({"processes": starter.started})
     elif not waits:
-        sys.stdout.writelines(f"{started}\n" for started in starter.started)
+        print_lines(starter.started)
     return code

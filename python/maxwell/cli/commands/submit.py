@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shlex
-import sys
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import click
@@ -21,7 +20,7 @@ from maxwell.cli.options.job import (
 )
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.workload_argument import TargetCommand, is_command_target, is_fleet
-from maxwell.cli.ui.console import print_json, print_note, print_warning
+from maxwell.cli.ui.console import print_json, print_lines, print_note, print_warning
 from maxwell.cli.ui.process_notices import announce
 from maxwell.cli.ui.vm_progress import show_vm_preparation
 from maxwell.config.job_options import ENVIRONMENT, HEADINGS
@@ -158,7 +157,7 @@ def send_work(
     if json:
         print_json({"processes": names})
     else:
-        sys.stdout.writelines(f"{name}\n" for name in names)
+        print_lines(names)
     return 0
 
 

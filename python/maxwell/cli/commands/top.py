@@ -16,7 +16,13 @@ import click
 
 from maxwell.cli.daemon_connection import connect, json_option, node_option, rebid
 from maxwell.cli.options.output_flags import common_options
-from maxwell.cli.ui.console import print_json, printable, stdout_console, terminal_width
+from maxwell.cli.ui.console import (
+    print_json,
+    print_lines,
+    printable,
+    stdout_console,
+    terminal_width,
+)
 from maxwell.cli.ui.terminal_redraw import Screen
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.records.api.models import Sample
@@ -102,7 +108,7 @@ def _print_snapshot(sample: Sample) -> None:
     lines = process_lines(sample.processes, width)
     if shares := share_table(sample.processes, width):
         lines += ["", *shares]
-    sys.stdout.writelines(f"{line}\n" for line in lines)
+    print_lines(lines)
 
 
 class Top:

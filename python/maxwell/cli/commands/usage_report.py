@@ -21,7 +21,14 @@ from maxwell.cli.daemon_connection import (
 from maxwell.cli.options.dates import parse_days
 from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import common_options
-from maxwell.cli.ui.console import print_json, print_note, printable, terminal_width, write_csv
+from maxwell.cli.ui.console import (
+    print_json,
+    print_lines,
+    print_note,
+    printable,
+    terminal_width,
+    write_csv,
+)
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.run_directory import check_outside_runs
 
@@ -171,7 +178,7 @@ def command(
     elif days:
         from maxwell.views.daily_usage_report import usage_lines
 
-        sys.stdout.writelines(f"{line}\n" for line in usage_lines(days, terminal_width(sys.stdout)))
+        print_lines(usage_lines(days, terminal_width(sys.stdout)))
     else:
         sys.stderr.write(f"maxwell: no usage recorded from {first} to {last}\n")
     return 0
@@ -196,7 +203,7 @@ def _print_comparison(comparison: Comparison, *, csv: bool, json: bool) -> None:
         _print_pick(comparison)
     else:
         lines = map(with_node, comparison_lines(comparison))
-        sys.stdout.writelines(f"{printable(line)}\n" for line in lines)
+        print_lines(map(printable, lines))
 
 
 def _print_tasks(batch: ProcessReader, *, csv: bool, json: bool) -> None:
@@ -227,7 +234,7 @@ def _print_tasks(batch: ProcessReader, *, csv: bool, json: bool) -> None:
         write(b"\n]\n")
     else:
         listed = filter(progress.is_listed, tasks)
-        sys.stdout.writelines(f"{printable(line)}\n" for line in table.text_lines(listed))
+        print_lines(map(printable, table.text_lines(listed)))
         sys.stdout.flush()
         if progress.outside_pilot:
             rows = format_count(progress.outside_pilot, row_noun(progress))

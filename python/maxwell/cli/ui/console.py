@@ -13,9 +13,10 @@ from maxwell.cli.ui.advised_commands import with_node
 from maxwell.util.printable_text import escaped
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from rich.console import Console, RenderableType
+    from rich.table import Table
 
     from maxwell.cli.ui.terminal_redraw import Screen
     from maxwell.errors import MaxwellError
@@ -72,6 +73,20 @@ def print_data(renderable: RenderableType) -> None:
         console.print(renderable)
     lines = (line.rstrip() for line in capture.get().splitlines())
     sys.stdout.write("".join(f"{line}\n" for line in lines))
+
+
+def print_lines(lines: Iterable[str]) -> None:
+    """Writes each line to stdout as it is, without loading Rich."""
+    sys.stdout.writelines(f"{line}\n" for line in lines)
+
+
+def labelled_grid() -> Table:
+    """Returns a table without a header that has only its first column, of bold labels."""
+    from rich.table import Table
+
+    table = Table.grid(padding=(0, 2, 0, 0))
+    table.add_column(style="bold", no_wrap=True)
+    return table
 
 
 def printable(text: str) -> str:

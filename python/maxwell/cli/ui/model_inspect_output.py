@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from maxwell.cli.ui.console import labelled_grid
 from maxwell.proofs.model import NAMES, op_macs
 from maxwell.proofs.openings import format_proofs_left, proofs_left
 from maxwell.proofs.profiles import profile_of
@@ -118,8 +119,7 @@ def inspection_view(data: Inspection) -> RenderableType:
     from rich.console import Group
     from rich.table import Table
 
-    about = Table.grid(padding=(0, 2, 0, 0))
-    about.add_column(style="bold", no_wrap=True)
+    about = labelled_grid()
     about.add_column()
     lo, hi = data.input_range
     rows = {
@@ -136,12 +136,10 @@ def inspection_view(data: Inspection) -> RenderableType:
     for key, value in rows.items():
         about.add_row(key, value)
     table = Table(box=None, padding=(0, 2, 0, 0), pad_edge=False)
-    for title, justify in (
-        ("node", "left"), ("op", "left"), ("output", "right"), ("weights", "right"),
-        ("MACs", "right"), ("|acc| ≤", "right"), ("bits of 62", "right"), ("shift", "right"),
-        ("q", "right"),
-    ):  # fmt: skip
-        table.add_column(title, justify="right" if justify == "right" else "left", no_wrap=True)
+    for title in ("node", "op", "output", "weights", "MACs", "|acc| ≤", "bits of 62", "shift", "q"):
+        table.add_column(
+            title, justify="left" if title in {"node", "op"} else "right", no_wrap=True
+        )
     for op in data.operations:
         table.add_row(
             op.node, op.op, _shape(op.output_shape), f"{op.weights:,}", f"{op.macs:,}",

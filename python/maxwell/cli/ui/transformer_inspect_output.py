@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.cli.ui.console import printable
+from maxwell.cli.ui.console import labelled_grid, printable
 from maxwell.proofs.openings import format_proofs_left
 from maxwell.proofs.profiles import Profile
 from maxwell.proofs.transformers.agreement import Agreement  # noqa: TC001 (msgspec reads it)
@@ -87,8 +87,6 @@ def inspect_stored(model: TransformerModel) -> TransformerInspection:
 
 def inspection_view(data: TransformerInspection) -> RenderableType:
     """Renders a summary as a table."""
-    from rich.table import Table
-
     profile = data.profile
     if data.proofs_left is not None:
         left = format_proofs_left(data.proofs_left)
@@ -118,8 +116,7 @@ def inspection_view(data: TransformerInspection) -> RenderableType:
         ("warning", data.agreement.warning() if data.agreement else None),
         *(("note", note) for note in data.notes),
     ]
-    table = Table.grid(padding=(0, 2, 0, 0))
-    table.add_column(style="bold", no_wrap=True)
+    table = labelled_grid()
     table.add_column(overflow="fold")
     for key, value in rows:
         if value is not None:
