@@ -8,16 +8,17 @@ from __future__ import annotations
 
 import json
 import struct
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from math import prod
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
+import msgspec
 import numpy as np
 
 from maxwell.errors import ProofError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
 
     from numpy.typing import NDArray
 
@@ -225,8 +226,8 @@ class ProofModel:
             ProofError: MX1703 if the JSON is malformed or the weights have the wrong size.
         """
         try:
-            return _from_json(cls, text, weight_bytes)
-        except (ValueError, KeyError, TypeError, RecursionError) as error:
+            return _from_json(json.loads(text), weight_bytes)
+        except (ValueError, LookupError, RecursionError, msgspec.ValidationError) as error:
             raise ProofError(
                 f"invalid proof model: {type(error).__name__}: {error}", code="MX1703"
             ) from error
@@ -331,61 +332,60 @@ def _op_bytes(op: Op) -> bytes:
 
 
 def _op_json(op: Op, offset: int) -> dict[str, object]:
-    fields: dict[str, object] = {"op": NAMES[type(op)], "input": op.input}
-    if isinstance(op, Dense):
-        fields |= {"row_axes": op.row_axes, "n": op.n}
-    elif isinstance(op, Conv2d):
-        fields |= {"o": op.o}
-    elif isinstance(op, Add):
-        fields |= {"other": op.other, "scales": list(op.scales)}
-    if isinstance(op, Conv2d | AvgPool):
-        fields |= {
-            "kernel": list(op.kernel),
-            "strides": list(op.strides),
-            "pads": list(op.pads),
-        }
+    fields = asdict(op)
+    requant = fields.pop("requant")
     if isinstance(op, Dense | Conv2d):
-        fields |= {"weight_offset": offset, "bias": list(op.bias)}
-    requant = op.requant
-    return fields | {
-        "multipliers": list(requant.multipliers),
-        "shift": requant.shift,
-        "table": requant.table,
-    }
+        bias = fields.pop("bias")
+        fields |= {"weight_offset": offset, "bias": bias}
+    return {"op": NAMES[type(op)], **fields, **requant}
 
 
-def _from_json(cls: type[ProofModel], text: str, weight_bytes: bytes) -> ProofModel:
-    top = _fields(json.loads(text), {"format", "input", "tables", "ops"})
-    if top["format"] != FORMAT:
-        raise ValueError(f"format {top['format']!r}, expected {FORMAT!r}")
-    input_fields = _fields(top["input"], {"shape", "lo", "hi"})
+class _InputJson(msgspec.Struct):
+    shape: Shape
+    lo: int
+    hi: int
+
+
+class _ModelJson(msgspec.Struct):
+    format: str
+    input: _InputJson
+    tables: tuple[Table, ...]
+    ops: list[dict[str, object]]
+
+
+def _from_json(value: object, weight_bytes: bytes) -> ProofModel:
+    top = msgspec.convert(value, _ModelJson)
+    if top.format != FORMAT:
+        raise ValueError(f"format {top.format!r}, expected {FORMAT!r}")
     flat = np.frombuffer(weight_bytes, "<i2")
-    shapes: list[Shape] = [_ints(input_fields["shape"])]
-    tables = [_fields(entry, {"q_lo", "values"}) for entry in _list(top["tables"])]
-    ops: list[Op] = []
+    shapes: list[Shape] = [top.input.shape]
+    ops = tuple(map(_op_from_json, top.ops))
     blocks: list[NDArray[np.int16] | None] = []
     offset = 0
-    for entry in _list(top["ops"]):
-        op, weight_offset = _op_from_json(entry)
+    for index, op in enumerate(ops):
         block = None
         if isinstance(op, Dense | Conv2d):
             size = _weight_shape(op, shapes)
-            if weight_offset != offset or offset + prod(size) > flat.size:
-                raise ValueError(f"invalid weight offset or size in operation {len(ops)}")
+            if offset + prod(size) > flat.size:
+                raise ValueError(f"too few weights for operation {index}")
             block = flat[offset : offset + prod(size)].reshape(size)
             offset += prod(size)
         shapes.append(_output_shape(op, shapes, block))
-        ops.append(op)
         blocks.append(block)
     if offset != flat.size:
         raise ValueError(f"{flat.size - offset} weights are unused")
-    return cls(
-        shapes[0],
-        (_int(input_fields["lo"]), _int(input_fields["hi"])),
-        tuple(Table(_int(entry["q_lo"]), _ints(entry["values"])) for entry in tables),
-        tuple(ops),
-        tuple(blocks),
-    )
+    model = ProofModel(shapes[0], (top.input.lo, top.input.hi), top.tables, ops, tuple(blocks))
+    if json.loads(model.to_json()) != value:
+        raise ValueError("a key is unknown, or a weight offset is missing or wrong")
+    return model
+
+
+def _op_from_json(fields: dict[str, object]) -> Op:
+    for kind, name in NAMES.items():
+        if fields.get("op") == name:
+            # In JSON, the fields of `Requant` stand beside those of the operation.
+            return msgspec.convert(fields | {"requant": fields}, kind)
+    raise ValueError(f"unknown operation {fields.get('op')!r}")
 
 
 def _weight_shape(op: Dense | Conv2d, shapes: list[Shape]) -> Shape:
@@ -395,85 +395,3 @@ def _weight_shape(op: Dense | Conv2d, shapes: list[Shape]) -> Shape:
     if isinstance(op, Dense):
         return prod(shape[op.row_axes :]), op.n
     return op.o, shape[0], *op.kernel
-
-
-_REQUANT: Final = frozenset({"op", "input", "multipliers", "shift", "table"})
-_LINEAR: Final = frozenset({"weight_offset", "bias"})
-_WINDOW: Final = frozenset({"kernel", "strides", "pads"})
-_KEYS: Final = {
-    "dense": _REQUANT | _LINEAR | {"row_axes", "n"},
-    "conv2d": _REQUANT | _LINEAR | _WINDOW | {"o"},
-    "add": _REQUANT | {"other", "scales"},
-    "avg_pool": _REQUANT | _WINDOW,
-    "table": _REQUANT,
-}
-
-
-def _op_from_json(entry: object) -> tuple[Op, int]:
-    kind = cast("dict[str, object]", entry).get("op") if isinstance(entry, dict) else None
-    if not isinstance(kind, str) or kind not in _KEYS:
-        raise ValueError(f"unknown operation {kind!r}")
-    op_fields = _fields(cast("object", entry), _KEYS[kind])
-    requant = Requant(
-        _ints(op_fields["multipliers"]), _int(op_fields["shift"]), _int(op_fields["table"])
-    )
-    source = _int(op_fields["input"])
-    offset = _int(op_fields["weight_offset"]) if "weight_offset" in op_fields else 0
-    make: dict[str, Callable[[], Op]] = {
-        "dense": lambda: Dense(
-            source,
-            _int(op_fields["row_axes"]),
-            _int(op_fields["n"]),
-            _ints(op_fields["bias"]),
-            requant,
-        ),
-        "conv2d": lambda: Conv2d(
-            source,
-            _int(op_fields["o"]),
-            *_window(op_fields),
-            bias=_ints(op_fields["bias"]),
-            requant=requant,
-        ),
-        "add": lambda: Add(
-            source, _int(op_fields["other"]), cast("Pair", _ints(op_fields["scales"], 2)), requant
-        ),
-        "avg_pool": lambda: AvgPool(source, *_window(op_fields), requant=requant),
-        "table": lambda: Lookup(source, requant),
-    }
-    return make[kind](), offset
-
-
-def _window(op_fields: Mapping[str, object]) -> tuple[Pair, Pair, Quad]:
-    return (
-        cast("Pair", _ints(op_fields["kernel"], 2)),
-        cast("Pair", _ints(op_fields["strides"], 2)),
-        cast("Quad", _ints(op_fields["pads"], 4)),
-    )
-
-
-def _fields(value: object, keys: set[str] | frozenset[str]) -> dict[str, object]:
-    if not isinstance(value, dict):
-        raise TypeError(f"expected an object with {', '.join(sorted(keys))}")
-    fields = cast("dict[str, object]", value)
-    if fields.keys() != keys:
-        raise ValueError(f"keys {sorted(fields.keys() ^ keys)} are missing or unknown")
-    return fields
-
-
-def _list(value: object) -> list[object]:
-    if not isinstance(value, list):
-        raise TypeError("expected a list")
-    return cast("list[object]", value)
-
-
-def _int(value: object) -> int:
-    if not isinstance(value, int) or isinstance(value, bool):
-        raise TypeError(f"expected an integer, got {value!r}")
-    return value
-
-
-def _ints(value: object, count: int | None = None) -> tuple[int, ...]:
-    values = tuple(_int(entry) for entry in _list(value))
-    if count is not None and len(values) != count:
-        raise ValueError(f"expected {count} integers, got {len(values)}")
-    return values
