@@ -168,34 +168,21 @@ def from_graph(
     multiplier_bits: int | None = None,
 ) -> Network:
     """Like `load_onnx`, but takes an already parsed graph."""
+    chosen, origin, bits = options or Options(), FROM_FILE, multiplier_bits
     try:
-        return _import_graph(
-            graph, source_sha256, calibration, options or Options(), multiplier_bits
-        )
+        flow = build(graph)
+        if needs_samples(flow):
+            origin = STANDARD if calibration is None else f"{len(calibration):,} given inputs"
+            if chosen.method == "percentile":
+                origin += f", {chosen.percentile:g} % of magnitudes"
+            calibrate(flow, standard_samples(flow) if calibration is None else calibration, chosen)
+            bits = MULTIPLIER_BITS if bits is None else bits
+        lowered = lower(flow, chosen, multiplier_bits=bits)
+        check(lowered.model, lowered.operations)
     except ProofError as error:
         if error.code in ("MX1702", "MX1704") and is_large_resnet(graph):
             raise resnet_error(graph.name, error.message) from error
         raise
-
-
-def _import_graph(
-    graph: OnnxGraph,
-    source_sha256: str,
-    calibration: NDArray[np.floating] | None,
-    chosen: Options,
-    multiplier_bits: int | None,
-) -> Network:
-    flow = build(graph)
-    origin = FROM_FILE
-    bits = multiplier_bits
-    if needs_samples(flow):
-        origin = STANDARD if calibration is None else f"{len(calibration):,} given inputs"
-        if chosen.method == "percentile":
-            origin += f", {chosen.percentile:g} % of magnitudes"
-        calibrate(flow, standard_samples(flow) if calibration is None else calibration, chosen)
-        bits = MULTIPLIER_BITS if bits is None else bits
-    lowered = lower(flow, chosen, multiplier_bits=bits)
-    check(lowered.model, lowered.operations)
     assert flow.input_grid is not None
     return Network(
         graph.name,

@@ -9,7 +9,7 @@ from __future__ import annotations
 import zipfile
 import zlib
 from math import prod
-from typing import TYPE_CHECKING, Any, Final, Protocol, cast
+from typing import IO, TYPE_CHECKING, Any, Final, cast
 
 from maxwell.errors import ProofError
 
@@ -24,10 +24,6 @@ ARRAY_BYTES_MAX: Final = 128 << 20
 
 _KINDS: Final = "biuf"
 """NumPy dtype kinds accepted as model input: boolean, integer and floating point."""
-
-
-class _Readable(Protocol):
-    def read(self, size: int = -1, /) -> bytes: ...
 
 
 def load_array(path: Path, *, bytes_max: int = ARRAY_BYTES_MAX) -> NDArray[np.generic]:
@@ -74,14 +70,12 @@ def load_npz_array(
         ) from error
 
 
-def _load(file: _Readable, file_bytes: int, bytes_max: int) -> NDArray[np.generic]:
+def _load(file: IO[bytes], file_bytes: int, bytes_max: int) -> NDArray[np.generic]:
     """Validates the header against the file size, then reads the array data."""
     import numpy as np
     from numpy.lib import format as npy
 
-    counted = _CountingReader(file)
-    stream = cast("Any", counted)
-    version = npy.read_magic(stream)
+    version = npy.read_magic(file)
     readers: dict[tuple[int, int], Any] = {
         (1, 0): npy.read_array_header_1_0,
         (2, 0): npy.read_array_header_2_0,
@@ -90,7 +84,7 @@ def _load(file: _Readable, file_bytes: int, bytes_max: int) -> NDArray[np.generi
         raise ValueError(f"unsupported .npy format version {version}")
     # numpy limits the header length.
     shape, fortran_order, dtype = cast(
-        "tuple[tuple[int, ...], bool, np.dtype[Any]]", readers[version](stream)
+        "tuple[tuple[int, ...], bool, np.dtype[Any]]", readers[version](file)
     )
     if dtype.kind not in _KINDS or dtype.subdtype is not None:
         raise ValueError(f"invalid element type {dtype}: expected booleans, integers or floats")
@@ -99,10 +93,8 @@ def _load(file: _Readable, file_bytes: int, bytes_max: int) -> NDArray[np.generi
     size = prod(shape) * dtype.itemsize
     if size > bytes_max:
         raise ValueError(f"array is too large: {size:,} bytes (maximum {bytes_max:,})")
-    if counted.count + size != file_bytes:
-        raise ValueError(
-            f"file has {file_bytes:,} bytes, but its header declares {counted.count + size:,}"
-        )
+    if (declared := file.tell() + size) != file_bytes:
+        raise ValueError(f"file has {file_bytes:,} bytes, but its header declares {declared:,}")
     data = bytearray()
     while len(data) < size:
         part = file.read(min(1 << 20, size - len(data)))
@@ -111,16 +103,3 @@ def _load(file: _Readable, file_bytes: int, bytes_max: int) -> NDArray[np.generi
         data += part
     elements = np.frombuffer(data, dtype)
     return elements.reshape(shape[::-1]).T if fortran_order else elements.reshape(shape)
-
-
-class _CountingReader:
-    """A file wrapper that counts bytes read, used to measure the header."""
-
-    def __init__(self, file: _Readable) -> None:
-        self._file = file
-        self.count = 0
-
-    def read(self, size: int = -1) -> bytes:
-        data = self._file.read(size)
-        self.count += len(data)
-        return data
