@@ -66,17 +66,12 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.config import ProcessConfig
-    from maxwell.energy import EnergyModel
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
-    from maxwell.engine.drivers.model_calls.gateway_manager import GatewayManager
-    from maxwell.engine.drivers.process.driver import CommandTree
+    from maxwell.engine.drivers.process.driver import CommandTree, NodeServices
     from maxwell.engine.drivers.process.launch_setup import LaunchSpec
-    from maxwell.engine.drivers.process.result_socket import ResultSockets
-    from maxwell.engine.subsystems.host_limits import HostLimits
-    from maxwell.engine.subsystems.stdin import StdinSubsystem
     from maxwell.runtimes.command.fork_client import ForkClient
     from maxwell.runtimes.vm.launch import PreparedVm
 
@@ -122,29 +117,13 @@ class VmDriver(ProcessDriver):
     def __init__(
         self,
         engine: EngineContext,
-        model: EnergyModel,
-        base: Path,
-        *,
-        calls: GatewayManager,
-        reports: ResultSockets,
-        limits: HostLimits,
+        node: NodeServices,
         fork_client: ForkClient,
-        inputs: StdinSubsystem | None = None,
-        record_prefix: str = "",
+        *,
         checkpoints: Callable[[], Path],
-        defers_pulls: bool = False,
+        defers_pulls: bool,
     ) -> None:
-        super().__init__(
-            engine,
-            model,
-            base,
-            calls=calls,
-            reports=reports,
-            limits=limits,
-            fork_client=fork_client,
-            inputs=inputs,
-            record_prefix=record_prefix,
-        )
+        super().__init__(engine, node, fork_client)
         self._checkpoints = checkpoints
         self._vms: dict[int, _Vm] = {}
         self._disks: dict[int, VmResults] = {}
@@ -220,9 +199,9 @@ class VmDriver(ProcessDriver):
         try:
             environ, confinement = self._host_settings(entry, launch_config(entry))
             services = open_vm_services(
-                entry, self._calls, environ, cwd=cwd, confinement=confinement
+                entry, self._node.calls, environ, cwd=cwd, confinement=confinement
             )
-            results = VmResults(self._engine, entry, cwd, self._record_prefix)
+            results = VmResults(self._engine, entry, cwd, self._node.record_prefix)
             self._disks[entry.pid] = results
         except (OSError, MaxwellError) as error:
             self._fail_start(entry, error)
@@ -283,7 +262,7 @@ class VmDriver(ProcessDriver):
         entry = pending.entry
         if not isinstance(result, _Prepared):
             code = result.errno if isinstance(result, OSError) else None
-            if not self._limits.defer(entry, code, pending.retry):
+            if not self._node.limits.defer(entry, code, pending.retry):
                 self._fail_start(entry, result)
             return
         vm, backend = entry.vm, result.admitted.vm
@@ -525,7 +504,7 @@ class VmDriver(ProcessDriver):
             self._update(vm)
 
     def _is_about_to_resume(self, entry: ProcessEntry) -> bool:
-        is_starting = not entry.is_scheduled and not self._limits.is_deferred(entry)
+        is_starting = not entry.is_scheduled and not self._node.limits.is_deferred(entry)
         return is_starting and self.has_checkpoint(entry) and entry.config.sandbox is None
 
     def final_status(self, entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
