@@ -99,7 +99,7 @@ def test_runs_are_hidden_however_deep_or_new_they_are(submit, tmp_path, monkeypa
         (tmp_path / name / "batch.json").write_text(content)
         (tmp_path / name / "results.csv").touch()
 
-    monkeypatch.setattr("maxwell.runtimes.command.judge_only.DIRECTORIES_MAX", 4)
+    monkeypatch.setattr("maxwell.runtimes.command.confine.batch_runs.DIRECTORIES_MAX", 4)
     make("a/b/c/deep")
     make("unrelated", "{}")
     (job,) = submit(judge_only=["answer"], confine=True, folder=str(tmp_path)).processes

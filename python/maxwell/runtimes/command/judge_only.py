@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import mmap
 import os
-from collections import deque
 from contextlib import suppress
-from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -20,12 +18,7 @@ from maxwell.config.tasks import shell_variable_name, variable_name
 from maxwell.gateway.engine.bypass.bypass_detection import read_regular_file
 from maxwell.records.directory_use import ATTEMPTS_DIR
 from maxwell.records.run_directory import BATCH_FILE, NODE_DIR, SAVED_DIR
-from maxwell.runtimes.command.confine.env_secret_masking import (
-    DIRECTORIES_MAX,
-    DIRECTORY_ENTRIES_MAX,
-    ENTRIES_MAX,
-    SKIPPED_DIRECTORIES,
-)
+from maxwell.runtimes.command.confine.batch_runs import find_directories
 from maxwell.runtimes.command.confine.git_repository import find_repository
 from maxwell.runtimes.command.confine.mounts import is_system_path
 from maxwell.util.path_text import as_path, parents_of, real_path
@@ -143,29 +136,14 @@ def find_records(root: Path, *, is_bounded: bool = True) -> Iterator[Path]:
         yield from root.glob("*")
     elif _is_run(root):
         yield from (root / name for name in RUN_ENTRIES)
-    queue = deque([root])
-    directory_count = 0
-    entry_count = 0
-    while queue:
-        directory = queue.popleft()
-        directory_count += 1
-        if is_bounded and (directory_count > DIRECTORIES_MAX or entry_count > ENTRIES_MAX):
-            return
-        if directory != root and _may_be_record(directory):
-            yield directory
-            continue
-        with suppress(OSError), os.scandir(directory) as entries:
-            for entry in islice(entries, DIRECTORY_ENTRIES_MAX if is_bounded else None):
-                entry_count += 1
-                if entry.is_dir(follow_symlinks=False) and entry.name not in SKIPPED_DIRECTORIES:
-                    queue.append(Path(entry.path))
+    yield from find_directories(root, _may_be_record, is_bounded=is_bounded)
 
 
-def _may_be_record(directory: Path) -> bool:
+def _may_be_record(directory: str) -> bool:
     if not os.access(directory, os.R_OK | os.X_OK):  # A job could open it with chmod.
         return True
-    is_named = directory.name in {_DOWNLOADED_LOGS, ATTEMPTS_DIR}
-    return is_named or _is_run(directory) or _is_state(directory)
+    is_named = os.path.basename(directory) in {_DOWNLOADED_LOGS, ATTEMPTS_DIR}
+    return is_named or _is_run(Path(directory)) or _is_state(directory)
 
 
 def _is_state(directory: str | Path) -> bool:
