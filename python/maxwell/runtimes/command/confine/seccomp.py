@@ -9,9 +9,12 @@ from __future__ import annotations
 import errno
 import os
 import struct
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-_X86_64, _AARCH64, _RISCV64 = 0xC000003E, 0xC00000B7, 0xC00000F3
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+X86_64, _AARCH64, _RISCV64 = 0xC000003E, 0xC00000B7, 0xC00000F3
 _GENERIC: Final = {
     "add_key": 217,
     "request_key": 218,
@@ -23,7 +26,7 @@ _GENERIC: Final = {
 }
 _ARCHITECTURES: Final = {
     "x86_64": (
-        _X86_64,
+        X86_64,
         {
             "add_key": 248,
             "request_key": 249,
@@ -44,7 +47,7 @@ _X32: Final = 0x4000_0000
 _LOAD, _IF_EQUAL, _IF_AT_LEAST, _RETURN = 0x20, 0x15, 0x35, 0x06
 _NUMBER_OFFSET, _ARCH_OFFSET = 0, 4
 _ALLOW: Final = 0x7FFF_0000
-_DENY: Final = 0x0005_0000 | errno.ENOSYS
+_SKIP: Final = 0x0005_0000
 
 
 def seccomp_filter(machine: str | None = None) -> bytes:
@@ -57,15 +60,21 @@ def seccomp_filter(machine: str | None = None) -> bytes:
     if architecture is None:
         return b""
     audit_arch, calls = architecture
-    numbers = sorted(calls.values())
-    # Jump offsets are relative and target the final deny instruction.
+    return assemble(audit_arch, calls.values(), errno.ENOSYS, skips_other_abis=True)
+
+
+def assemble(audit_arch: int, calls: Iterable[int], code: int, *, skips_other_abis: bool) -> bytes:
+    """Returns a filter that skips some system calls. They fail with `code`, or succeed for 0."""
+    numbers = sorted(calls)
+    # Jump offsets are relative, and target one of the two final instructions.
+    other_abi = len(numbers) + skips_other_abis
     instructions = [
         (_LOAD, 0, 0, _ARCH_OFFSET),
-        (_IF_EQUAL, 0, len(numbers) + 3, audit_arch),
+        (_IF_EQUAL, 0, other_abi + 2, audit_arch),
         (_LOAD, 0, 0, _NUMBER_OFFSET),
-        (_IF_AT_LEAST, len(numbers) + 1, 0, _X32),
+        (_IF_AT_LEAST, other_abi, 0, _X32),
         *((_IF_EQUAL, len(numbers) - i, 0, number) for i, number in enumerate(numbers)),
         (_RETURN, 0, 0, _ALLOW),
-        (_RETURN, 0, 0, _DENY),
+        (_RETURN, 0, 0, _SKIP | code),
     ]
     return b"".join(struct.pack("=HBBI", *instruction) for instruction in instructions)

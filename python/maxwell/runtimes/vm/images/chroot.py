@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-import struct
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from maxwell.runtimes.command.confine.seccomp import X86_64, assemble
 from maxwell.runtimes.vm.images.process import PATH
 from maxwell.runtimes.vm.images.tools import run_tool
 from maxwell.util.syscalls import memfd_create
@@ -14,7 +14,6 @@ from maxwell.util.syscalls import memfd_create
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-_AUDIT_ARCH_X86_64: Final = 0xC000003E
 _IGNORED_SYSCALLS: Final = {
     "chown": 92,
     "fchown": 93,
@@ -54,7 +53,7 @@ def run_in_tree(
         **(environ or {}),
     }
     with os.fdopen(memfd_create("seccomp"), "w+b") as seccomp:
-        seccomp.write(_seccomp_filter())
+        seccomp.write(assemble(X86_64, _IGNORED_SYSCALLS.values(), 0, skips_other_abis=False))
         seccomp.seek(0)
         command: list[str | Path] = ["bwrap", "--unshare-all", "--unshare-user"]
         command += ["--uid", "0", "--gid", "0", "--cap-drop", "ALL"]
@@ -74,19 +73,3 @@ def run_in_tree(
             pass_fds=[seccomp.fileno()],
             on_line=on_line,
         )
-
-
-def _seccomp_filter() -> bytes:
-    """Returns a classic BPF program that makes `_IGNORED_SYSCALLS` return 0."""
-    load, jump_if_equal, ret = 0x20, 0x15, 0x06
-    allow, errno_zero = 0x7FFF0000, 0x00050000
-    count = len(_IGNORED_SYSCALLS)
-    program = [
-        (load, 0, 0, 4),  # seccomp_data.arch
-        (jump_if_equal, 0, count + 1, _AUDIT_ARCH_X86_64),
-        (load, 0, 0, 0),  # seccomp_data.nr
-        *((jump_if_equal, count - i, 0, nr) for i, nr in enumerate(_IGNORED_SYSCALLS.values())),
-        (ret, 0, 0, allow),
-        (ret, 0, 0, errno_zero),
-    ]
-    return b"".join(struct.pack("<HBBI", *instruction) for instruction in program)
