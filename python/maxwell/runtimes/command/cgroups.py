@@ -41,14 +41,9 @@ class Cgroup(NamedTuple):
 
     @classmethod
     def from_address(cls, version: int, accounting: bytes, *others: bytes | None) -> Cgroup:
-        """Returns the cgroups for an `address` whose paths are bytes."""
+        """Returns the cgroups for a record whose paths are bytes."""
         freezer, limits, memory = (None if path is None else os.fsdecode(path) for path in others)
         return cls(version, os.fsdecode(accounting), freezer, limits, memory)
-
-    @property
-    def address(self) -> tuple[int, str, str | None, str | None, str | None]:
-        """The constructor arguments that recreate this object in another process."""
-        return self.version, self.accounting, self.freezer, self.limits, self.memory
 
     def pids(self) -> list[int]:
         """Returns the PIDs in this cgroup and its nested cgroups."""

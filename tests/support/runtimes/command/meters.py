@@ -24,7 +24,7 @@ def _cgroup_of(meter: str) -> Cgroup | None:
 _CGROUPS: Final = {meter: group for meter in METERS[:-1] if (group := _cgroup_of(meter))}
 AVAILABLE_METERS: Final = (*_CGROUPS, METERS[-1])
 """Usable values of `MAXWELL_METER`. The process tree backend is always available."""
-MEMORY_METERS: Final = tuple(meter for meter, group in _CGROUPS.items() if group.address[-1])
+MEMORY_METERS: Final = tuple(meter for meter, group in _CGROUPS.items() if group.memory)
 """The backends on which the kernel enforces memory limits."""
 
 

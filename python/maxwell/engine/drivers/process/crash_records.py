@@ -31,7 +31,7 @@ class _Header(msgspec.Struct, frozen=True):
     """The command's ID in the ledger."""
     power_mw: Annotated[int, msgspec.Meta(ge=0)]
     cgroup: tuple[int, bytes, bytes | None, bytes | None, bytes | None] | None
-    """`Cgroup.address`. Paths are bytes, because they need not be UTF-8."""
+    """The fields of `Cgroup`. Paths are bytes, because they need not be UTF-8."""
 
 
 def record_prefix(slots: Path) -> str:
@@ -47,7 +47,7 @@ def create_record(path: str, pid: int, power_mw: int, cgroup: Cgroup | None) -> 
     """
     address = None
     if cgroup is not None:
-        version, accounting, *others = cgroup.address
+        version, accounting, *others = cgroup
         freezer, limits, memory = (
             None if other is None else os.fsencode(other) for other in others
         )
@@ -104,6 +104,6 @@ def _cgroup_of(header: _Header) -> Cgroup | None:
     if header.cgroup is None:
         return None
     cgroup = Cgroup.from_address(*header.cgroup)
-    _, *directories = cgroup.address
+    _, *directories = cgroup
     paths = filter(None, directories)
     return cgroup if all(os.path.basename(path).startswith(PREFIX) for path in paths) else None
