@@ -6,29 +6,18 @@ difference is reported as `unattributed` and is never spread over the processes.
 
 from __future__ import annotations
 
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from maxwell.errors import EnergyError, InternalError
 from maxwell.units import format_energy
 
+if TYPE_CHECKING:
+    from maxwell.energy.node_meter import NodeReading
+
 UNATTRIBUTED_PPM_MAX: Final = 50_000
 """The report warns if more than 5 % of active energy is unattributed."""
-
-
-class Metered(Protocol):
-    """The part of a `NodeReading` that attribution needs."""
-
-    @property
-    def metered_uj(self) -> int:
-        """The node's energy in µJ."""
-        ...
-
-    @property
-    def idle_uj(self) -> int:
-        """The energy that the node would have used while idle, in µJ."""
-        ...
 
 
 class EnergySplit(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,7 +48,7 @@ class EnergySplit(msgspec.Struct, frozen=True, kw_only=True):
 NO_ENERGY: Final = EnergySplit(metered=0, processes=0, idle=0, system=0, unattributed=0)
 
 
-def attribute(reading: Metered, processes_uj: int, system_uj: int) -> EnergySplit:
+def attribute(reading: NodeReading, processes_uj: int, system_uj: int) -> EnergySplit:
     """Splits a meter reading into process, idle, system and unattributed energy.
 
     Args:

@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import time
 from fractions import Fraction
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -77,12 +77,8 @@ class Measurement(msgspec.Struct, frozen=True, kw_only=True):
     """CPU time spent outside the run, such as compilation, that the energy counters include."""
 
 
-class Measure(Protocol):
-    """Callback that runs a calibration benchmark for at most `fuel_limit` fuel."""
-
-    def __call__(self, kernel_name: str, fuel_limit: int, /) -> Measurement:
-        """Runs the named benchmark and returns its resource usage."""
-        ...
+type Measure = Callable[[str, int], Measurement]
+"""Runs the named benchmark with a limit on its fuel, and returns its resource usage."""
 
 
 class Calibration(msgspec.Struct, frozen=True, kw_only=True):

@@ -102,7 +102,7 @@ class CpuMeter:
     ) -> None:
         self._host = HostPaths() if host is None else host
         self._parent_ns = parent_ns
-        self._children_ns = _children_ns if children_ns is None else children_ns
+        self._children_ns = children_cpu_ns if children_ns is None else children_ns
         self._parent_start_ns = parent_ns()
         self._children_start_ns = self._children_ns()
         self._cells: dict[int, ProcessCpuClock] = {}
@@ -168,7 +168,8 @@ class CpuMeter:
         )
 
 
-def _children_ns() -> int:
+def children_cpu_ns() -> int:
+    """Returns the CPU time of the children that this process has reaped."""
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     # The kernel gives whole microseconds, which a float holds exactly for three hundred years.
     return sum(round(part * _US) * NS_PER_S // _US for part in (usage.ru_utime, usage.ru_stime))
@@ -190,5 +191,4 @@ def _stat_ns(host: HostPaths, pid: int) -> int | None:
 
 def own_cpu_ns() -> int:
     """Returns the CPU time of this process and its exited children."""
-    children = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return time.process_time_ns() + int((children.ru_utime + children.ru_stime) * 1e9)
+    return time.process_time_ns() + children_cpu_ns()

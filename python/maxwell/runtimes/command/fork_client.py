@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import errno
 import os
-import resource
 import socket
 import subprocess
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Final
 
+from maxwell.energy.cpu_time import children_cpu_ns
 from maxwell.runtimes.command.handle import (
     SUPERVISOR_PATH,
     SupervisorChannel,
@@ -140,11 +140,6 @@ class ForkClient:
         (process, control), self._server = self._server, None
         with control, suppress(OSError):
             control.shutdown(socket.SHUT_RDWR)  # A forked child may hold a copy of the socket.
-        before_ns = _children_cpu_ns()
+        before_ns = children_cpu_ns()
         wait_or_kill(process, TIMEOUT_S)
-        self.reaped_ns += _children_cpu_ns() - before_ns
-
-
-def _children_cpu_ns() -> int:
-    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return int((usage.ru_utime + usage.ru_stime) * 1e9)
+        self.reaped_ns += children_cpu_ns() - before_ns
