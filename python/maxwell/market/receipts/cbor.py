@@ -4,8 +4,8 @@ Encoding uses `cbor2`. Input is untrusted, so this module has its own strict, bo
 accepts 64-bit unsigned and negative integers, byte and text strings, arrays, maps with ascending
 unsigned keys, false, true, null and tag 18 (COSE_Sign1). It rejects everything else, including
 indefinite lengths, non-minimal encodings, floats, other tags and deep nesting. Declared lengths are
-checked against the remaining input before use. The `cbor2` decoder is unsuitable because it
-interprets tags and accepts several encodings of one value.
+checked against the remaining input before use. The `cbor2` decoder cannot restrict map keys to
+integers, so arrays with equal hashes as keys take it quadratic time: 0.7 s for 120 KiB.
 """
 
 from __future__ import annotations
