@@ -22,7 +22,6 @@ def command(*, code: str | None, json: bool) -> int:
 
         click.echo(msgspec.json.encode(shown))
         return 0
-
     table = labelled_grid()
     table.add_column()
     for key, text in shown.items():

@@ -48,16 +48,16 @@ def verify(settings: Settings, *, file: Path, key: str | None, json: bool) -> in
     from maxwell.market.audit.verify_grants import spent_by
     from maxwell.market.grants.token import grant_of
     from maxwell.market.receipts.key import format_public_key, read_public_key
+    from maxwell.market.receipts.standalone_receipt import is_standalone, verify_standalone
+    from maxwell.market.receipts.store import read_file
     from maxwell.units import format_energy
 
     public_key = None if key is None else read_public_key(key)
     found: dict[str, JsonValue]
     path = _files(file)[0]
-    single = _read_single(path)
-    if single is not None:
-        from maxwell.market.receipts.standalone_receipt import verify_standalone
-
-        standalone = verify_standalone(single, key=public_key, what=str(path))
+    data = read_file(path)
+    if is_standalone(data):
+        standalone = verify_standalone(data[:SINGLE_BYTES_MAX], key=public_key, what=str(path))
         found = {
             "receipts": 1,
             "key": format_public_key(standalone.opening.public_key),
@@ -69,10 +69,9 @@ def verify(settings: Settings, *, file: Path, key: str | None, json: bool) -> in
         spent = spent_by([standalone.receipt])
     else:
         from maxwell.market.audit.node import format_timestamp
-        from maxwell.market.receipts.store import read_file
         from maxwell.market.receipts.verify import Verifier
 
-        state = Verifier(key=public_key, what=str(path)).read(read_file(path))
+        state = Verifier(key=public_key, what=str(path)).read(data)
         found = {
             "receipts": state.receipts,
             "key": format_public_key(state.opening.public_key),
@@ -206,19 +205,6 @@ def _find(paths: list[Path], process: str, number: int | None) -> tuple[Receipt,
     return find_receipt(read_file(paths[-1]), process, number, what=str(paths[-1]))
 
 
-def _read_single(path: Path) -> bytes | None:
-    """Reads a standalone receipt, or returns None for a multi-receipt file.
-
-    Raises:
-        ConfigError: MX1002 if the file is unreadable.
-    """
-    from maxwell.market.receipts.standalone_receipt import is_standalone
-    from maxwell.market.receipts.store import read_file
-
-    data = read_file(path)
-    return data[:SINGLE_BYTES_MAX] if is_standalone(data) else None
-
-
 def _show_all(receipts: list[Receipt], *, json: bool) -> None:
     from rich.table import Table
 
@@ -246,7 +232,6 @@ def _show_all(receipts: list[Receipt], *, json: bool) -> None:
 
 
 def _show_one(receipt: Receipt) -> None:
-
     table = labelled_grid()
     table.add_column(no_wrap=True)
     table.add_column(justify="right")
