@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.records.bill_groups import ConversationNames, labels_text
 from maxwell.records.model_bill import UNCOUNTED
-from maxwell.units import NS_PER_S, format_cost
+from maxwell.units import NS_PER_S, format_cost, format_count
 from maxwell.util.printable_text import escaped
 from maxwell.views.column_fitting import Column, plain_lines
 from maxwell.views.discount_format import call_savings_text
 from maxwell.views.number_format import format_elapsed, joules, price, seconds
-from maxwell.views.rate_limit_format import delay_cause, lost_cache_text, retries_text
+from maxwell.views.rate_limit_format import delay_cause, lost_cache_text
 from maxwell.views.request_change_format import change_text
 from maxwell.views.unconfirmed_format import unconfirmed_amounts
 
@@ -84,7 +84,7 @@ def _notes(call: ModelCall) -> list[str]:
         (call.refused and not is_abandoned, f"{refusal}: {call.reason or 'out of funds'}"),
         (call.failed, f"failed ({failure})" if failure else "failed"),
         (call.delayed_by and not call.refused, f"waited for {delay_cause(call.delayed_by)}"),
-        (call.retries, retries_text(call.retries)),
+        (call.retries, format_count(call.retries, "retry", "retries")),
         (
             call.premium_credits,
             f"premium {joules(call.premium_credits)} at price {price(call.price_ppm)}",

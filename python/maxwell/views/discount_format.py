@@ -53,10 +53,6 @@ def discount_lines(
     return lines
 
 
-def replies_text(count: int) -> str:
-    return "1 reply" if count == 1 else f"{count:,} replies"
-
-
 def call_savings_text(call: ModelCall) -> str:
     """States the effect of each discount on one call; empty if there is none."""
     if call.is_reused:

@@ -6,7 +6,7 @@ from shlex import quote
 from typing import TYPE_CHECKING
 
 from maxwell.records.model_bill import total
-from maxwell.units import NS_PER_S, PPM, format_bytes, format_duration, format_energy
+from maxwell.units import NS_PER_S, PPM, format_bytes, format_count, format_duration, format_energy
 from maxwell.views.discount_format import discount_lines
 from maxwell.views.explain_linux_process import (
     counterfactuals,
@@ -127,8 +127,7 @@ def _usage_text(process: ProcessRecord) -> str:
         return f"{format_duration(process.cpu_ns)} of CPU time"
     burned = process.energy_uj - process.uncollected_uj
     mean_ppm = PPM * (burned + process.premium_credits) // burned if burned else PPM
-    noun = "slice" if process.slices == 1 else "slices"
-    return f"{process.slices:,} {noun} at {price(mean_ppm)} credits/µJ"
+    return f"{format_count(process.slices, 'slice')} at {price(mean_ppm)} credits/µJ"
 
 
 def _charges_text(process: ProcessRecord) -> str:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.records.model_bill import total
 from maxwell.records.reply_record import audited_label
-from maxwell.units import NS_PER_S, format_bytes
+from maxwell.units import NS_PER_S, format_bytes, format_count
 from maxwell.util.printable_text import escaped
 from maxwell.views.limit_advice import cut_notice, higher_limit
 from maxwell.views.loop_format import loop_text
@@ -172,7 +172,7 @@ def gpu_lines(bill: GpuBill | None, total_uj: int, title: str = "GPU") -> list[s
     if bill.shared_cards:
         labels.append("shared with other processes")
     if bill.gaps:
-        labels.append(f"{bill.gaps:,} {'gap' if bill.gaps == 1 else 'gaps'} in the readings")
+        labels.append(f"{format_count(bill.gaps, 'gap')} in the readings")
     if bill.estimated_uj:
         labels.append(f"{joules(bill.estimated_uj)} estimated")
     return [

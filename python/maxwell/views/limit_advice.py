@@ -63,7 +63,7 @@ def fund_command(name: str, needed_credits: int) -> str:
 
 def cut_text(replies: int) -> str:
     """Says that a limit cut some replies."""
-    return f"a limit cut {replies:,} {'reply' if replies == 1 else 'replies'} short"
+    return f"a limit cut {format_count(replies, 'reply', 'replies')} short"
 
 
 def cut_notice(jobs: Sequence[Process | ProcessRecord], *, is_fleet: bool = False) -> str:

@@ -26,7 +26,7 @@ from maxwell.records.overruns import overrun_of, overrun_text, soft_overrun_text
 from maxwell.records.price_labels import DAMAGED_LIST_LABEL, PRICED_AS
 from maxwell.units import format_cost, format_count, format_energy
 from maxwell.util.printable_text import escaped
-from maxwell.views.discount_format import discount_lines, replies_text
+from maxwell.views.discount_format import discount_lines
 from maxwell.views.limit_advice import limit_suffix, soft_limit_advice
 from maxwell.views.number_format import joules, uncertainty
 from maxwell.views.rate_limit_format import delay_parts
@@ -183,9 +183,8 @@ def spending_line(
 
 def own_max_text(bill: ModelBill) -> str:
     """Counts the replies that no limit of Maxwell's has cut, but the request itself."""
-    return (
-        f"{replies_text(bill.reached_own_max)} cut at the agent's own maximum, such as max_tokens"
-    )
+    replies = format_count(bill.reached_own_max, "reply", "replies")
+    return f"{replies} cut at the agent's own maximum, such as max_tokens"
 
 
 def _price_doubts(models: Sequence[ModelBill]) -> list[str]:
@@ -309,8 +308,7 @@ def omissions(models: Sequence[ModelBill]) -> list[str]:
         (total(models).unrated_tokens, "for which the tariff file has no input_energy"),
     ):
         if tokens:
-            noun = "token" if tokens == 1 else "tokens"
-            omitted.append(f"the energy of {tokens:,} input {noun}, {cause}")
+            omitted.append(f"the energy of {format_count(tokens, 'input token')}, {cause}")
     kinds = [m.energy_kind for m in models if m.calls and m.provider != REGISTERED_PROVIDER]
     if "server_cpu" in kinds:
         omitted.append("any GPU energy of the model server")
@@ -334,7 +332,7 @@ def _line(bill: ModelBill, *, is_total: bool = False) -> str:
     >>> _line(ModelBill(provider="openai", model="gpt-4o-mini", refused=2))
     'gpt-4o-mini: 0 calls; 2 refused'
     """
-    parts = [f"{bill.calls:,} call{'' if bill.calls == 1 else 's'}"]
+    parts = [format_count(bill.calls, "call")]
     if bill.input_tokens or bill.output_tokens:
         cached = f" ({bill.cached_tokens:,} cached)" if bill.cached_tokens else ""
         tokens = format_count(bill.input_tokens, "token")
@@ -356,8 +354,7 @@ def _line(bill: ModelBill, *, is_total: bool = False) -> str:
         parts.append(f"{bill.estimated:,} cancelled, charged an estimate ({estimate})")
     parts += delay_parts(bill)
     if bill.truncated:
-        noun = "response" if bill.truncated == 1 else "responses"
-        parts.append(f"{bill.truncated:,} {noun} truncated by the limit")
+        parts.append(f"{format_count(bill.truncated, 'response')} truncated by the limit")
     if bill.reached_own_max:
         parts.append(own_max_text(bill))
     if bill.failed:

@@ -8,6 +8,7 @@ The output is byte-for-byte reproducible for a given matplotlib version.
 
 from __future__ import annotations
 
+import threading
 from collections import Counter
 from contextlib import contextmanager
 from io import BytesIO
@@ -18,6 +19,7 @@ import msgspec
 from maxwell.records.run_metrics import ProcessRecord, RunRecord
 from maxwell.units import NS_PER_S
 from maxwell.util.user_file_io import write_file
+from maxwell.views.column_fitting import short_name
 from maxwell.views.event_log_replay import History, ProcessHistory
 from maxwell.views.number_format import joules, seconds
 from maxwell.views.status_text import outcome_label
@@ -84,6 +86,9 @@ STYLE: Final = {
     "ytick.color": INK,
 }
 
+_SETTINGS_LOCK: Final = threading.Lock()
+"""Matplotlib's settings are global, and several threads can save runs."""
+
 
 class _Line(msgspec.Struct, frozen=True):
     """The data for one process's line in the balance plot."""
@@ -121,6 +126,19 @@ def save_prices(path: Path, history: History, record: RunRecord) -> None:
         OSError: The file cannot be written.
     """
     write_file(path, prices_svg(history, record))
+
+
+@contextmanager
+def default_plot_settings() -> Generator[None]:
+    """Suspends the settings of a notebook, of which `text.usetex` could make a plot fail."""
+    import matplotlib as mpl
+
+    defaults = cast("dict[Any, Any]", mpl.rcParamsDefault)
+    with (
+        _SETTINGS_LOCK,
+        mpl.rc_context({key: defaults[key] for key in defaults if key != "backend"}),
+    ):
+        yield
 
 
 @contextmanager
@@ -290,7 +308,7 @@ def _draw_legend(figure: Figure, labelled: Sequence[_Line], others: str) -> None
         )
         outcome = outcome_label(process)
         labels.append(
-            f"{_short(process.name)}\n{outcome} at {seconds(line.ended_ns / NS_PER_S)}, "
+            f"{short_name(process.name, 24)}\n{outcome} at {seconds(line.ended_ns / NS_PER_S)}, "
             f"{joules(process.energy_uj)}"
         )
     if others:
@@ -308,8 +326,3 @@ def _draw_legend(figure: Figure, labelled: Sequence[_Line], others: str) -> None
             handlelength=1.6,
             labelspacing=0.7,
         )
-
-
-def _short(name: str) -> str:
-    """Truncates a long name in the middle to preserve any numeric suffix."""
-    return name if len(name) <= 24 else f"{name[:11]}…{name[-12:]}"

@@ -81,7 +81,7 @@ def delay_parts(bill: ModelBill) -> list[str]:
             f"{bill.delayed:,} waited for {delay_cause(bill.delayed_by)} ({waited} in total)"
         )
     if bill.retries:
-        parts.append(retries_text(bill.retries))
+        parts.append(format_count(bill.retries, "retry", "retries"))
     if bill.discarded:
         cost = f" ({format_cost(bill.discarded_microusd)})" if bill.discarded_microusd else ""
         parts.append(f"{bill.discarded:,} discarded to retry with more room{cost}")
@@ -90,10 +90,6 @@ def delay_parts(bill: ModelBill) -> list[str]:
     if bill.recomputed_tokens:
         parts.append(lost_cache_text(bill.recomputed_tokens, bill.recomputed_microusd))
     return parts
-
-
-def retries_text(retries: int) -> str:
-    return f"{retries:,} {'retry' if retries == 1 else 'retries'}"
 
 
 def lost_cache_text(tokens: int, cost_microusd: int) -> str:

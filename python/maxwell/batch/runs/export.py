@@ -226,7 +226,7 @@ def _write_batch(source: ExportSource, progress: BatchProgress, staged: StagedFi
     staged.write(SOLVED_PLOT_FILE, solved_svg(progress))
     if variants is not None:
         from maxwell.batch.comparison.plot import comparison_svg
-        from maxwell.views.plot_settings import default_plot_settings
+        from maxwell.views.price_plot import default_plot_settings
 
         comparison = variants.comparison(has_energy_meter=status.has_energy_meter)
         with default_plot_settings():

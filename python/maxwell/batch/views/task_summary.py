@@ -14,7 +14,6 @@ from maxwell.records.grades import task_grade
 from maxwell.records.model_bill import total
 from maxwell.units import format_cost, format_count
 from maxwell.util.printable_text import escaped
-from maxwell.views.discount_format import replies_text
 from maxwell.views.number_format import joules
 from maxwell.views.unconfirmed_format import unconfirmed_suffix
 
@@ -234,4 +233,4 @@ def _cost_text(result: TaskResult, job: Process) -> str:
     cost = format_cost(result.cost_microusd + running.cost_microusd)
     cost += unconfirmed_suffix(result.unconfirmed_microusd + running.unconfirmed_microusd)
     text = f"{cost} for {format_count(calls, 'model call')}, and about {energy}"
-    return f"{text}; reused {replies_text(reused)}" if reused else text
+    return f"{text}; reused {format_count(reused, 'reply', 'replies')}" if reused else text
