@@ -30,17 +30,17 @@ def check_node_file(top: Table, tables: Tables, rewards: Iterable[RewardConfig])
         if table is None:
             continue  # the missing name is already reported
         if not reward.pays_credits:
-            table.report_error(
+            table.reject(
                 "pays",
-                "pays: a node configuration requires a fixed price, because there is no process "
+                "a node configuration requires a fixed price, because there is no process "
                 "to measure the cost with",
                 code="MX1021",
                 hint='set a fixed price, such as pays = "5 mJ"',
             )
         if table.has("deadline"):
-            table.report_error(
+            table.reject(
                 "deadline",
-                "deadline: not supported in a node configuration: deadlines are relative to the "
+                "not supported in a node configuration: deadlines are relative to the "
                 "start of a run",
                 code="MX1009",
                 hint="remove deadline, and delete the reward when it is no longer needed",
@@ -53,9 +53,9 @@ def check_node_file(top: Table, tables: Tables, rewards: Iterable[RewardConfig])
     node = tables.by_name["node", ""]
     for key, reason in _RUN_ONLY_KEYS.items():
         if node.has(key):
-            node.report_error(
+            node.reject(
                 key,
-                f"{key}: not supported in a node configuration: {reason}",
+                f"not supported in a node configuration: {reason}",
                 code="MX1009",
                 hint=f"remove {key}, or run the fleet with `maxwell run`",
             )

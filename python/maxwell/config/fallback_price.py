@@ -14,9 +14,9 @@ def read_fallback_price(table: Table, key: str) -> tuple[int, int] | None:
     """Returns the micro-dollars per million input and output tokens; None after an error."""
     parts = table.text(key, default="").split(",")
     if len(parts) != 2:
-        table.report_error(
+        table.reject(
             key,
-            f"{key}: expected two prices, for a million input and a million output tokens",
+            "expected two prices, for a million input and a million output tokens",
             code="MX1004",
             hint='use a value such as "15USD,75USD"',
         )

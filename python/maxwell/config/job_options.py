@@ -192,7 +192,7 @@ def _ports(table: Table, key: str) -> object:
 
 def _shell_command(table: Table, key: str) -> str:
     if not (text := table.text(key, default="")).strip():
-        table.report_error(key, f"{key}: must not be empty", code="MX1003")
+        table.reject(key, "must not be empty", code="MX1003")
     return text
 
 
@@ -212,7 +212,7 @@ def _user(table: Table, key: str) -> str:
         part.isdecimal() and int(part) > _ID_MAX for part in user.split(":")
     ):
         hint = "use NAME or UID, optionally followed by :GROUP or :GID, such as 1000:1000"
-        table.report_error(key, f"{key}: invalid user {user[:80]!r}", code="MX1006", hint=hint)
+        table.reject(key, f"invalid user {user[:80]!r}", hint=hint)
     return user
 
 

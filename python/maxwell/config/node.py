@@ -166,39 +166,38 @@ def _metering(table: Table, *, deterministic: bool) -> tuple[bool, int | None]:
     if deterministic and "deterministic" in table.overridden:
         return False, None  # The command line overrides the file's metering mode.
     if timed and not CAN_TIME:
-        table.report_error(
+        table.reject(
             "metering",
-            "metering: timed metering needs an x86-64 host",
+            "timed metering needs an x86-64 host",
             code="MX1009",
             hint='remove metering, or set metering = "counted"',
         )
     elif timed and deterministic:
-        table.report_error(
+        table.reject(
             "metering",
-            "metering: a deterministic run requires counted metering",
+            "a deterministic run requires counted metering",
             code="MX1009",
             hint='remove metering, or set metering = "counted"',
         )
     elif timed and counted_only:
-        table.report_error(
+        table.reject(
             counted_only[0],
-            f"{counted_only[0]}: requires counted metering",
+            "requires counted metering",
             code="MX1009",
             hint='use `slice` instead, or set metering = "counted"',
         )
     slice_ns = table.duration_ns("slice", default=None, minimum=SLICE_NS_MIN)
     if slice_ns is not None and not timed:
-        table.report_error(
+        table.reject(
             "slice",
-            "slice: requires timed metering",
+            "requires timed metering",
             code="MX1009",
             hint='set metering = "timed" on an x86-64 host, or set `slice_quanta`',
         )
     elif slice_ns is not None and slice_ns > SLICE_NS_MAX:
-        table.report_error(
+        table.reject(
             "slice",
-            f"slice: out of range: {table.raw('slice')!r}",
-            code="MX1006",
+            f"out of range: {table.raw('slice')!r}",
             hint="use at most 100 ms; longer slices would starve other processes",
         )
     return timed, slice_ns
@@ -239,6 +238,6 @@ def _read_quality(table: Table) -> int | float | None:
     number = value if isinstance(value, int) else float(value)
     if not 1e-6 <= number <= 10**12:
         hint = "use a value from 1e-6 to 1e12"
-        table.report_error(key, f"{key}: expected a positive number", code="MX1006", hint=hint)
+        table.reject(key, "expected a positive number", hint=hint)
         return None
     return number

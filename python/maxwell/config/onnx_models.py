@@ -35,17 +35,16 @@ def read_model(table: Table) -> ModelConfig:
         )
     for key in _ONNX_KEYS:
         if source and table.has(key):
-            table.report_error(
+            table.reject(
                 key,
-                f"{key}: cannot be combined with source",
+                "cannot be combined with source",
                 code="MX1009",
                 hint=f"remove {key}, which applies only to ONNX models",
             )
     if digest and not _DIGEST.fullmatch(digest):
-        table.report_error(
+        table.reject(
             "digest",
-            f"digest: invalid digest {digest[:80]!r}",
-            code="MX1006",
+            f"invalid digest {digest[:80]!r}",
             hint="use the 64 hexadecimal digits printed by `maxwell model register`",
         )
     security = table.integer(
@@ -55,10 +54,9 @@ def read_model(table: Table) -> ModelConfig:
         maximum=max(SECURITY_LEVELS),
     )
     if security not in SECURITY_LEVELS:
-        table.report_error(
+        table.reject(
             "security",
-            f"security: unsupported level of {security} bits",
-            code="MX1006",
+            f"unsupported level of {security} bits",
             hint=f"use {' or '.join(map(str, SECURITY_LEVELS))}",
         )
     return ModelConfig(

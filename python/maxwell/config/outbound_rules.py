@@ -33,10 +33,9 @@ def read_request(table: Table) -> RequestConfig:
     methods = table.texts("methods") if table.has("methods") else default.methods
     for method in methods:
         if not _METHOD.fullmatch(method) or method == "CONNECT":
-            table.report_error(
+            table.reject(
                 "methods",
-                f"methods: unsupported HTTP method {method!r}",
-                code="MX1006",
+                f"unsupported HTTP method {method!r}",
                 hint='use upper-case methods other than CONNECT, such as ["GET", "POST"]',
             )
     price = table.energy_uj("price", default=0)
@@ -46,9 +45,7 @@ def read_request(table: Table) -> RequestConfig:
     assert per_kib is not None
     assert timeout is not None
     if timeout > TIMEOUT_NS_MAX:
-        table.report_error(
-            "timeout", "timeout: out of range", code="MX1006", hint="use at most 10 min"
-        )
+        table.reject("timeout", "out of range", hint="use at most 10 min")
     return RequestConfig(
         name=name,
         url=url,
@@ -71,12 +68,11 @@ def _check_url(table: Table, url: str) -> None:
     try:
         target = parse_target(url)
     except InvalidUrl as error:
-        table.report_error(
+        table.reject(
             "url",
-            f"url: invalid URL {url[:200]!r}: {error}",
-            code="MX1006",
+            f"invalid URL {url[:200]!r}: {error}",
             hint='use a URL such as "https://api.example.com/v1/"',
         )
         return
     if "?" in target.path:
-        table.report_error("url", "url: must not contain a query string", code="MX1006")
+        table.reject("url", "must not contain a query string")

@@ -45,7 +45,7 @@ def read_publish(table: Table, key: str) -> tuple[PortMapping, ...]:
     is_list = isinstance(value, list | tuple)
     items = cast("Sequence[object]", value) if is_list else table.texts(key)
     if len(items) > PORTS_MAX:
-        table.report_error(key, f"{key}: too many entries (maximum {PORTS_MAX})", code="MX1006")
+        table.reject(key, f"too many entries (maximum {PORTS_MAX})")
     mappings: list[PortMapping] = []
     for text in map(str, items[:PORTS_MAX]):
         try:
@@ -58,9 +58,9 @@ def read_publish(table: Table, key: str) -> tuple[PortMapping, ...]:
             mappings.append(mapping)
     fixed = next((mapping for mapping in mappings if mapping.fixed_port), None)
     if fixed and table.data.get("count", 1) != 1:
-        table.report_error(
+        table.reject(
             key,
-            f"{key}: the jobs of a batch cannot share host port {fixed.fixed_port}",
+            f"the jobs of a batch cannot share host port {fixed.fixed_port}",
             code="MX1009",
             hint=f"use 0:{fixed.port}, which gives each job a free port",
         )

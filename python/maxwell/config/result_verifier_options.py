@@ -231,8 +231,8 @@ def _rate_option(options: Mapping[str, object], *, what: str) -> int | None:
     value = options.get("base_rate")
     if value is None:
         return None
-    text = repr(value) if isinstance(value, float) else str(value)
-    rate = None if isinstance(value, bool) else parse_decimal(text)
+    text = str(value)
+    rate = parse_decimal(text)
     if rate is None or not 0 < rate < 1:
         raise ConfigError(
             f"{what}: base_rate: expected a number between 0 and 1, got {text[:64]!r}",
@@ -243,17 +243,11 @@ def _rate_option(options: Mapping[str, object], *, what: str) -> int | None:
 
 
 def _step_option(options: Mapping[str, object], *, what: str) -> Fraction:
-    value = options.get("min_step", 0)
-    if isinstance(value, float):
-        value = repr(value)
-    number = (
-        parse_decimal(str(value))
-        if isinstance(value, (int, str, Decimal)) and not isinstance(value, bool)
-        else None
-    )
+    text = str(options.get("min_step", 0))
+    number = parse_decimal(text)
     if number is None or number < 0:
         raise ConfigError(
-            f"{what}: min_step: expected a non-negative number, got {str(value)[:64]!r}",
+            f"{what}: min_step: expected a non-negative number, got {text[:64]!r}",
             code="MX1012",
         )
     return number

@@ -54,9 +54,9 @@ def read_pricing(table: Table) -> RewardPricing:
     ratio = _RATIO.fullmatch(value) if isinstance(value, str) else None
     if ratio is None:
         if trial:
-            table.report_error(
+            table.reject(
                 "trial",
-                f"trial: cannot use {trial!r} with a fixed price in 'pays'",
+                f"cannot use {trial!r} with a fixed price in 'pays'",
                 code="MX1009",
                 hint='use a cost multiple such as pays = "2x", or remove trial',
             )
@@ -66,10 +66,9 @@ def read_pricing(table: Table) -> RewardPricing:
         )
     ppm = Decimal(ratio[1]) * PPM
     if not 1 <= ppm <= RATIO_MAX * PPM or ppm != int(ppm):
-        table.report_error(
+        table.reject(
             "pays",
-            f"pays: out of range: {value!r}",
-            code="MX1006",
+            f"out of range: {value!r}",
             hint=f'use a multiple from "0.000001x" to "{RATIO_MAX}x"; "2x" pays twice the cost of '
             "a result",
         )

@@ -25,10 +25,9 @@ def read_allow_hosts(table: Table, key: str) -> tuple[str, ...]:
         try:
             parse_allowlist([entry])
         except ValueError as error:
-            table.report_error(
+            table.reject(
                 key,
-                f"{key}: invalid host {entry[:80]!r}: {error}",
-                code="MX1006",
+                f"invalid host {entry[:80]!r}: {error}",
                 hint="use a value such as pypi.org, '*.org', 10.0.0.5:8080 or localhost:5432",
             )
     return entries

@@ -162,6 +162,12 @@ class Table:
         """Records a recoverable error, or raises it if there is no error collector."""
         self._record(ConfigError(self._located(key, text), code=code, hint=hint))
 
+    def reject(
+        self, key: str, problem: str, *, code: str = "MX1006", hint: str | None = None
+    ) -> None:
+        """Reports `KEY: problem` with `report_error`. The default code means an invalid value."""
+        self.report_error(key, f"{key}: {problem}", code=code, hint=hint)
+
     @contextmanager
     def collecting_at(self, key: str) -> Generator[None]:
         """Records a `ConfigError` raised in the block, prefixed with the key's location."""
@@ -241,10 +247,9 @@ class Table:
             return ""
         text = self.text(key, default="")
         if isinstance(self.data[key], str) and NAME_PATTERN.fullmatch(text) is None:
-            self.report_error(
+            self.reject(
                 key,
-                f"{key}: invalid name {text[:80]!r}",
-                code="MX1006",
+                f"invalid name {text[:80]!r}",
                 hint="use 1 to 64 letters, digits, '.', '_' or '-', starting with a letter or "
                 "digit",
             )
@@ -265,9 +270,7 @@ class Table:
         if value in choices:
             return value
         hint = choices_hint(value, choices)
-        self.report_error(
-            key, f"{key}: invalid value {short_repr(value)}", code="MX1008", hint=hint
-        )
+        self.reject(key, f"invalid value {short_repr(value)}", code="MX1008", hint=hint)
         return default
 
     def boolean(self, key: str, *, default: bool) -> bool:
@@ -284,10 +287,9 @@ class Table:
             self._wrong_type(key, value, expected="an integer")
             return default
         if not minimum <= value <= maximum:
-            self.report_error(
+            self.reject(
                 key,
-                f"{key}: out of range: {short_repr(value)}",
-                code="MX1006",
+                f"out of range: {short_repr(value)}",
                 hint=f"use a value from {minimum} to {maximum}",
             )
             return default
@@ -306,19 +308,13 @@ class Table:
             return default
         exact = Decimal(repr(value)) if isinstance(value, float) else Decimal(value)
         if not exact.is_finite() or not 0 <= exact <= 1:
-            self.report_error(
-                key,
-                f"{key}: out of range: {short_repr(value)}",
-                code="MX1006",
-                hint="use a value from 0 to 1",
-            )
+            self.reject(key, f"out of range: {short_repr(value)}", hint="use a value from 0 to 1")
             return default
         scaled = exact * scale
         if scaled != int(scaled):
-            self.report_error(
+            self.reject(
                 key,
-                f"{key}: too many decimal places: {short_repr(value)}",
-                code="MX1006",
+                f"too many decimal places: {short_repr(value)}",
                 hint=f"use a multiple of 1/{scale}",
             )
             return default
@@ -353,10 +349,9 @@ class Table:
         value = self._quantity(key, parse_bytes, format_bytes, default=default, minimum=minimum)
         assert value is not None
         if value > maximum:
-            self.report_error(
+            self.reject(
                 key,
-                f"{key}: out of range: {short_repr(self.data.get(key))}",
-                code="MX1006",
+                f"out of range: {short_repr(self.data.get(key))}",
                 hint=f'use at most "{format_bytes(maximum, exact=True)}"',
             )
             return default
@@ -396,9 +391,7 @@ class Table:
         pairs: list[tuple[str, str]] = []
         for name, text in raw.items():
             if not name or "=" in name or "\0" in name:
-                self.report_error(
-                    key, f"{key}: invalid variable name {short_repr(name)}", code="MX1006"
-                )
+                self.reject(key, f"invalid variable name {short_repr(name)}")
             if not isinstance(text, str):
                 self._wrong_type(key, text, expected=f"a string for {name[:64]}")
                 continue
@@ -452,22 +445,17 @@ class Table:
     def _check_length(self, key: str, count: int) -> bool:
         """Returns whether a list is within the length limit, reporting an error if not."""
         if count > LIST_LENGTH_MAX:
-            self.report_error(
-                key,
-                f"{key}: too many items: {count:,}",
-                code="MX1006",
-                hint=f"use at most {LIST_LENGTH_MAX:,} items",
+            self.reject(
+                key, f"too many items: {count:,}", hint=f"use at most {LIST_LENGTH_MAX:,} items"
             )
         return count <= LIST_LENGTH_MAX
 
     def _check_string(self, key: str, text: str) -> None:
         """Rejects a string that contains NUL, is too long or is not valid UTF-8."""
         if "\0" in text:
-            self.report_error(key, f"{key}: contains a NUL character", code="MX1006")
+            self.reject(key, "contains a NUL character")
         if len(text) > TEXT_LENGTH_MAX:
-            self.report_error(
-                key, f"{key}: longer than {TEXT_LENGTH_MAX:,} characters", code="MX1006"
-            )
+            self.reject(key, f"longer than {TEXT_LENGTH_MAX:,} characters")
         elif key not in HOST_PATH_KEYS and not is_unicode(text):
             # A command-line argument in another encoding.
             self.report_error(
@@ -479,9 +467,9 @@ class Table:
             )
 
     def _wrong_type(self, key: str, value: object, *, expected: str) -> None:
-        self.report_error(
+        self.reject(
             key,
-            f"{key}: expected {expected}, got {type(value).__name__}: {short_repr(value)}",
+            f"expected {expected}, got {type(value).__name__}: {short_repr(value)}",
             code="MX1004",
             hint=f"see `maxwell docs {self._source.manual}` for the type of each key",
         )
