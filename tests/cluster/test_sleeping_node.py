@@ -24,7 +24,8 @@ def hot_node(*frozen: str) -> Any:
         row = replace(core.metrics, name=name, id=f"id-{name}", epoch=1, headroom_mw=room_mw)
         core.on_node_update(row, 1, 0)
     jobs = SimpleNamespace(is_frozen=frozen.__contains__)
-    return SimpleNamespace(reconciler=core, local_jobs=jobs, now_ms=int, wake=lambda: None)
+    rows = SimpleNamespace(wake=lambda: None)
+    return SimpleNamespace(reconciler=core, local_jobs=jobs, now_ms=int, rows=rows)
 
 
 def test_low_power_job_migrates_off_sleeping_node() -> None:

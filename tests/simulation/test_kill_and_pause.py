@@ -6,7 +6,8 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.cluster.core.actions import WriteJob
-from maxwell.cluster.member import ATTEMPTS_FILE, Member
+from maxwell.cluster.jobs.row_sync import RowSync
+from maxwell.cluster.member import ATTEMPTS_FILE
 from support.simulation.machine.programs import Script
 from support.simulation.scenario import simulated
 from support.simulation.steps import (
@@ -213,20 +214,20 @@ async def test_kill_of_a_batch_includes_a_job_that_it_has_counted_as_lost(world)
 
 @simulated
 async def test_batch_row_that_lands_after_the_kill_does_not_run(world, monkeypatch):
-    async def time_out(member, action):
+    async def time_out(rows, action):
         if isinstance(action, WriteJob) and action.row.batch and not action.last:
-            held.append((member, action))
+            held.append((rows, action))
             return None
-        return await write(member, action)
+        return await write(rows, action)
 
     a, _ = await world.cluster("a", "b")
-    held, write = [], Member.write
-    monkeypatch.setattr(Member, "write", time_out)
+    held, write = [], RowSync.write
+    monkeypatch.setattr(RowSync, "write", time_out)
     batch = await world.submit(a, "many", IDLE, kind="carried", count=3, parallel=1)
     await asyncio.sleep(15)
     await world.kill(batch)
-    member, late = held[0]
-    await write(member, late)
+    rows, late = held[0]
+    await write(rows, late)
     await asyncio.sleep(20)
     assert (running(world), stored_rows(world)[late.row.name].state) == ({}, "ended")
 

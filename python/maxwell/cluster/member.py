@@ -84,6 +84,7 @@ class Member:
 
     Attributes:
         relay: sends requests to peers.
+        rows: reads, writes and waits for the cluster's rows.
         retained_ids: IDs of jobs that must not be pruned until their batch has counted them.
     """
 
@@ -123,8 +124,8 @@ class Member:
             drain_deadline=marked_deadline(Path(config.state)),
         )
         self.reconciler.leases.is_draining = is_marked_drained(Path(config.state))
-        self._rows = RowSync(self)
-        self.join_progress: Final = JoinProgress(self, self._rows, self._monitor)
+        self.rows: Final = RowSync(self)
+        self.join_progress: Final = JoinProgress(self, self._monitor)
         self.retained_ids: Container[str] = ()
         self.job_listeners: list[Callable[[str], None]] = []
         """Called with a job's name when its cached row may have changed."""
@@ -246,7 +247,7 @@ class Member:
         await self.check_health()  # The first heartbeat must not ask for work or accounts in vain.
         self.relay.client = client
         self._queue = QueueWorker(self, WorkQueue(client), self._execute)
-        store = self._rows.connect(client)
+        store = self.rows.connect(client)
         for tries in itertools.count(1):
             try:
                 await store.open()
@@ -261,7 +262,7 @@ class Member:
         """Runs thermal control once this node has joined the cluster."""
         if self._config.heat is None:
             return
-        await self.wait_until(lambda: self.reconciler.has_lease(self.now_ms()))
+        await self.rows.wait_until(lambda: self.reconciler.has_lease(self.now_ms()))
         await self.thermal.run(await store.shared_key())
 
     async def _connect(self) -> Client:
@@ -303,7 +304,7 @@ class Member:
         self._set_drain_deadline(deadline)
         if not is_on or (deadline and not reconciler.leases.is_overheated):
             reconciler.cancel_migrations()
-        self.wake()
+        self.rows.wake()
         change = f"node {self.name} is {'draining' if is_on else 'no longer draining'}"
         try:
             mark_drained(Path(self._config.state), is_on=is_on, deadline=deadline)
@@ -320,7 +321,7 @@ class Member:
             is_current = row is not None and (row.state, row.drain_deadline) == wanted
             return is_current and reconciler.has_lease(self.now_ms())
 
-        if not await self.wait_until(is_stored, timeout_s=DRAIN_TIMEOUT_S):
+        if not await self.rows.wait_until(is_stored, timeout_s=DRAIN_TIMEOUT_S):
             raise NodeError(
                 f"{change}, but only locally: the cluster has not stored that yet",
                 code="MX2030",
@@ -332,37 +333,6 @@ class Member:
         """Brings `Reconciler.health` up to date."""
         await self._monitor.refresh()
 
-    # Rows; see `RowSync`.
-
-    def wake(self, job: str = "") -> None:
-        self._rows.wake(job)
-
-    async def wait_until(
-        self, predicate: Callable[[], bool], *, timeout_s: float | None = None, job: str = ""
-    ) -> bool:
-        return await self._rows.wait_until(predicate, timeout_s=timeout_s, job=job)
-
-    async def load_job(self, name: str) -> JobRow | None:
-        return await self._rows.load_job(name)
-
-    async def find_job(self, name: str) -> JobRow | None:
-        return await self._rows.find_job(name)
-
-    async def await_first_sync(self) -> None:
-        await self._rows.await_first_sync()
-
-    async def scan_jobs(self) -> bool:
-        return await self._rows.scan_jobs()
-
-    async def load_nodes(self) -> dict[str, NodeRow]:
-        return await self._rows.load_nodes()
-
-    async def write(self, action: actions.WriteNode | actions.WriteJob) -> int | None:
-        return await self._rows.write(action)
-
-    async def invalidate_writes(self, name: str) -> None:
-        await self._rows.invalidate_writes(name)
-
     def has_jobs_of(self, home: str) -> bool:
         """Returns whether the cache has every unsettled job of a home node."""
         return self.is_connected and home in self.reconciler.watch.loaded
@@ -370,16 +340,16 @@ class Member:
     # Reconciliation.
 
     async def _reconcile_loop(self, app: ASGIApp, store: ClusterStore) -> None:
-        await self.wait_until(lambda: self._is_synced)
+        await self.rows.wait_until(lambda: self._is_synced)
         subscription: Subscription | None = None
         last_logged = ""
         while True:
-            self._rows.wakeup.clear()
+            self.rows.wakeup.clear()
             if self.reconciler.leases.has_name_conflict and subscription is not None:
                 await subscription.unsubscribe()
                 subscription = None
             elif not self.reconciler.leases.has_name_conflict and subscription is None:
-                subscription = await self.relay.serve(self.name, app, self._rows.on_notification)
+                subscription = await self.relay.serve(self.name, app, self.rows.on_notification)
             store.update_watch()
             deadline = self.reconciler.metrics.drain_deadline
             if deadline and deadline < self.clock.utc_text():
@@ -392,12 +362,12 @@ class Member:
             if status != last_logged:
                 last_logged = status
                 log(status)
-            await self._rows.wakeup.wait()
+            await self.rows.wakeup.wait()
 
     async def _wake_periodically(self) -> None:
         while True:
             await asyncio.sleep(until_tick_s(RECONCILE_INTERVAL_S))
-            self._rows.wakeup.set()
+            self.rows.wakeup.set()
 
     def _status_message(self) -> str:
         """Returns the membership status to log, or an empty string if unknown."""
@@ -425,7 +395,7 @@ class Member:
 
     @property
     def _is_synced(self) -> bool:
-        return self._rows.store is not None and self._rows.store.is_synced
+        return self.rows.store is not None and self.rows.store.is_synced
 
     def _execute(self, action: actions.Action) -> None:
         match action:
@@ -442,7 +412,7 @@ class Member:
             case actions.Enqueue():
                 self._spawn(self._queue.publish(action))
             case _:
-                self._spawn(self._rows.execute(action))
+                self._spawn(self.rows.execute(action))
 
     def _spawn(self, work: Awaitable[None]) -> None:
         task = asyncio.ensure_future(work)
@@ -452,7 +422,7 @@ class Member:
     async def _prune_jobs(self) -> None:
         while True:
             await asyncio.sleep(until_tick_s(PRUNE_INTERVAL_S))
-            await self._rows.prune(self.retained_ids, self.pinned.live_names)
+            await self.rows.prune(self.retained_ids, self.pinned.live_names)
 
     async def _maintain_stream(self, store: ClusterStore) -> None:
         """Periodically upgrades the stream's settings, logging each problem once."""
@@ -462,7 +432,7 @@ class Member:
                 await self.nats_warnings.check(store, self.client)
             await asyncio.sleep(interval_s)
             if self.reconciler.successor_of("") == self.name:
-                await self.load_nodes()  # An outdated peer may not announce itself.
+                await self.rows.load_nodes()  # An outdated peer may not announce itself.
 
     async def _leave(self) -> None:
         """Releases jobs and marks this node as `left`, so that peers take over at once."""
@@ -479,8 +449,8 @@ class Member:
         if any(attempt.is_active for attempt in reconciler.attempts.values()):
             return
         with suppress(NodeError):  # Already logged.
-            if (left := reconciler.leases.leave()) and (revision := await self.write(left)):
-                await self._rows.execute(actions.Announce(left.row, revision))
+            if (left := reconciler.leases.leave()) and (revision := await self.rows.write(left)):
+                await self.rows.execute(actions.Announce(left.row, revision))
 
 
 def _instance_id(state: Path, boot_id: str) -> str:

@@ -56,7 +56,7 @@ def join(
         member.reconciler,
         engine,
         member.now_ms,
-        member.wake,
+        member.rows.wake,
     )
     local = LocalHandlers(engine, history, logs, uploads, member)
     handlers = ClusterHandlers(engine, history, logs, uploads, member)

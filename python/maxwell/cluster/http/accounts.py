@@ -234,4 +234,4 @@ def _announce_limit(member: Member, home: str, account: str, *, is_limited: bool
         is_affected = (row.home, row.account) == (home, account) and row.folder
         if is_affected and row.has_daily_limit != is_limited:
             member.reconciler.amend(row.name, row.id, partial(replace, has_daily_limit=is_limited))
-    member.wake()
+    member.rows.wake()

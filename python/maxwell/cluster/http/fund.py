@@ -66,8 +66,8 @@ class JobFunding:
         self._member.reconciler.amend(
             row.name, row.id, lambda now: _with_top_up(now, row.fence, top_up)
         )
-        self._member.wake()
-        await self._member.wait_until(
+        self._member.rows.wake()
+        await self._member.rows.wait_until(
             lambda: self._is_recorded(row, top_up) or self._has_attempt_ended(row),
             timeout_s=CONFIRM_TIMEOUT_S,
         )
@@ -89,8 +89,8 @@ class JobFunding:
             return now is None or now.id != row.id or _with_spend_max(now, limit_microusd) is now
 
         reconciler.amend(row.name, row.id, lambda now: _with_spend_max(now, limit_microusd))
-        self._member.wake()
-        if not await self._member.wait_until(is_recorded, timeout_s=CONFIRM_TIMEOUT_S):
+        self._member.rows.wake()
+        if not await self._member.rows.wait_until(is_recorded, timeout_s=CONFIRM_TIMEOUT_S):
             raise cluster_timeout_error(f"the limit of {row.name!r} may not survive a restart")
 
     async def follow_total(self, batch: api.Process) -> None:
@@ -122,7 +122,7 @@ class JobFunding:
             found = reconciler.jobs.get(row.name, row)
             return reconciler.with_local_state(found if found.id == row.id else row)
 
-        await self._member.wait_until(
+        await self._member.rows.wait_until(
             lambda: current().state != "reserved", timeout_s=CONFIRM_TIMEOUT_S
         )
         if (row := current()).state != "running":
@@ -136,7 +136,7 @@ class JobFunding:
     async def apply_top_up(self, name: str, top_up: TopUp) -> api.Process:
         """Credits a local job once the cluster store shows the home node's reservation."""
         row = self._member.reconciler.jobs.get(name)
-        if row is None or not await self._member.wait_until(
+        if row is None or not await self._member.rows.wait_until(
             lambda: self._is_recorded(row, top_up), timeout_s=CONFIRM_TIMEOUT_S
         ):
             raise NodeError(f"job {name!r} is not running on this node", code="MX2002")

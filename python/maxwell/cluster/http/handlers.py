@@ -150,7 +150,7 @@ class LocalHandlers(Handlers):
             return response
         name, reconciler = request.path_params["name"], self._member.reconciler
         listing = await self._engine.request(messages.GetProcess(name), messages.ProcessList)
-        process, row = listing.processes[0], await self._member.find_job(name)
+        process, row = listing.processes[0], await self._member.rows.find_job(name)
         row = row and reconciler.with_local_state(row)
         text = ""
         if row is not None and (row.node, row.pid) == (self.name, process.pid):
@@ -364,7 +364,7 @@ class LocalHandlers(Handlers):
         if isinstance(operation, messages.Rebid) and row and row.vm and row.state != "ended":
             change = vm_rows.set_bid(operation.bid_ppm, operation.urgency_millis)
             reconciler.amend(row.name, row.id, change)
-            self._member.wake()
+            self._member.rows.wake()
 
 
 class ClusterHandlers(LocalHandlers):
@@ -397,8 +397,8 @@ class ClusterHandlers(LocalHandlers):
         # Such a request may repeat one that the cluster has stored.
         may_be_stored = is_portable(submission) or is_plain_vm(submission)
         if may_be_stored:
-            await member.await_first_sync()
-        await member.wait_until(lambda: not member.is_awaiting_lease)
+            await member.rows.await_first_sync()
+        await member.rows.wait_until(lambda: not member.is_awaiting_lease)
         if member.is_connected:
             return await self.router.submit(submission)
         leases = member.reconciler.leases
@@ -502,10 +502,10 @@ class ClusterHandlers(LocalHandlers):
             return self._has_ended(row) or self._is_stranded(row)
 
         async def ending() -> AsyncIterator[bytes]:
-            await self._member.wait_until(is_over, job=row.name)
+            await self._member.rows.wait_until(is_over, job=row.name)
             yield encode(self._last_status(row))
 
-        if await self._member.wait_until(is_over, timeout_s=BRIEF_WAIT_S, job=row.name):
+        if await self._member.rows.wait_until(is_over, timeout_s=BRIEF_WAIT_S, job=row.name):
             return json_response(self._last_status(row))
         return ClosingStreamingResponse(ending(), JSON_TYPE, lambda: None)
 
@@ -635,8 +635,8 @@ class ClusterHandlers(LocalHandlers):
         if not (is_queued and reconciler.pick_node(row)):
             return row
         reconciler.amend(row.name, row.id, lambda now: replace(now, is_urgent=True))
-        member.wake()
-        await member.wait_until(
+        member.rows.wake()
+        await member.rows.wait_until(
             lambda: latest().state in ("running", "ended"),
             timeout_s=PLACEMENT_TIMEOUT_S,
             job=row.name,

@@ -107,7 +107,7 @@ class ClusterLogs:
             return has_restarted or (row.restart == "never" and self._locator.is_lost(row))
 
         if self._query.follow and _continuation(before, attempt) is None:
-            await member.wait_until(is_decided, job=before.name)
+            await member.rows.wait_until(is_decided, job=before.name)
         return _continuation(before, attempt) or _continuation(latest(), attempt)
 
     async def _read_one(self, attempt: Attempt, start: int) -> AsyncGenerator[bytes]:
@@ -137,7 +137,7 @@ class ClusterLogs:
                 self._row = row
             return self._row is not before
 
-        await self._member.wait_until(has_changed, job=before.name)
+        await self._member.rows.wait_until(has_changed, job=before.name)
         return self._row is not before
 
     async def _open(self, attempt: Attempt, start: int) -> AsyncGenerator[bytes]:

@@ -89,7 +89,7 @@ class JobRegistration:
         stored, names = None, spread_out(self._names.candidates(stem), reconciler.jobs)
         try:
             for name in (stem,) if is_named else names:
-                existing = await self._member.find_job(name)
+                existing = await self._member.rows.find_job(name)
                 if existing is not None and existing.id == row.id:
                     stored = existing
                     return existing
@@ -134,11 +134,11 @@ class _PendingRegistration:
             action = reconciler.submit(replace(self._row, name=name), target)
             is_sent = action is not None and member.relay.is_connected
             with self._rejecting(name):
-                if action is not None and await member.write(action) is not None:
+                if action is not None and await member.rows.write(action) is not None:
                     return action.row
             # The write conflicted or timed out; the row's next update shows the outcome.
             self._unconfirmed = action if is_sent else self._unconfirmed
-            await member.wait_until(
+            await member.rows.wait_until(
                 lambda seen=seen: reconciler.jobs.get(name) is not seen,
                 timeout_s=WRITE_RETRY_S,
                 job=name,
@@ -213,9 +213,9 @@ class _PendingRegistration:
     async def _is_abandoned(self, grant: str, write: WriteJob) -> bool:
         """Returns whether `write` can no longer be applied, and no job has its reservation."""
         name, reconciler = write.row.name, self._member.reconciler
-        await self._member.find_job(name)
+        await self._member.rows.find_job(name)
         if reconciler.revision_of(name) in (0, write.last):
-            await self._member.invalidate_writes(name)
+            await self._member.rows.invalidate_writes(name)
             return False
         return not self._is_referenced(grant, reconciler.jobs.get(name))
 

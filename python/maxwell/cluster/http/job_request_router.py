@@ -48,7 +48,7 @@ class JobLocator:
         member = self._member
         if member.pinned.is_live(name) and name not in member.reconciler.attempts:
             return None  # A local pinned process with this name takes precedence.
-        row = await member.find_job(name)
+        row = await member.rows.find_job(name)
         if row is None:
             return None
         if row.state == "ended" and (
@@ -121,7 +121,9 @@ class JobLocator:
         Raises:
             NodeError: MX2031 if the peer fails at another time.
         """
-        node_down = asyncio.ensure_future(self._member.wait_until(lambda: not self.is_up(node)))
+        node_down = asyncio.ensure_future(
+            self._member.rows.wait_until(lambda: not self.is_up(node))
+        )
         next_chunk: asyncio.Future[bytes | None] | None = None
         try:
             while True:

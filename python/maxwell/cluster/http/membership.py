@@ -67,7 +67,7 @@ async def current_nodes(member: Member) -> dict[str, NodeRow] | None:
     if membership_of(member).state == "joined":
         with suppress(TimeoutError, NatsError, MaxwellError):
             async with asyncio.timeout(LOAD_TIMEOUT_S):
-                return await member.load_nodes()
+                return await member.rows.load_nodes()
     return None
 
 

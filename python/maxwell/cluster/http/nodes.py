@@ -80,8 +80,8 @@ class NodeHandlers:
                 code="MX2005",
                 hint="stop it, then wait until `maxwell node ls` shows `left` or `dead`",
             )
-        await member.write(reconciler.remove_node(name))
-        if not await member.wait_until(
+        await member.rows.write(reconciler.remove_node(name))
+        if not await member.rows.wait_until(
             lambda: name in reconciler.nodes and reconciler.nodes[name].is_removed,
             timeout_s=REMOVE_TIMEOUT_S,
         ):

@@ -33,7 +33,7 @@ async def update_row(
     deadline_ms = member.now_ms() + STORE_TIMEOUT_S * 1_000
     while member.is_connected:
         try:
-            row = member.jobs.get(name) or await member.load_job(name)
+            row = member.jobs.get(name) or await member.rows.load_job(name)
             if row is None or row.id != job_id:
                 return None
             if row.state == "ended":
@@ -44,12 +44,12 @@ async def update_row(
                 break
             if not reconciler.is_restoring(member.now_ms()):
                 changed = change(reconciler.with_local_state(row))
-                if await member.write(WriteJob(changed, reconciler.revision_of(name))):
+                if await member.rows.write(WriteJob(changed, reconciler.revision_of(name))):
                     return changed
         except NodeError as error:
             error.message += f": {failure}"
             raise
-        await member.wait_until(
+        await member.rows.wait_until(
             lambda row=row: member.jobs.get(name) is not row, timeout_s=WRITE_RETRY_S, job=name
         )
     raise cluster_timeout_error(failure)

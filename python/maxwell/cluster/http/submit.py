@@ -491,7 +491,7 @@ class SubmissionRouter:
         candidates = batch_names if config.is_template else self._names.candidates
         is_named = "name" in process
         for name in (stem,) if is_named else spread_out(candidates(stem), self._member.jobs):
-            row = await self._member.find_job(name)
+            row = await self._member.rows.find_job(name)
             if not is_named and (row or await self._locator.local_process(name)):
                 continue  # Reusing an exited process's name would hide its status and logs.
             is_resubmission = is_named and pinned.is_live(name)
@@ -553,7 +553,7 @@ class SubmissionRouter:
 
         The name's row says which peer to ask. It may have expired, so a new batch asks them all.
         """
-        row = await self._member.find_job(name)
+        row = await self._member.rows.find_job(name)
         if not (config.is_template or (row is not None and row.superseded_on)):
             return False
         return _is_finished_batch(await self._locator.peer_process(name))
@@ -578,13 +578,14 @@ class SubmissionRouter:
 
         if row.gpus:
             timeout_s = QUEUE_TIMEOUT_S if assignment.pick_node(row) else 0
-            if not await member.wait_until(is_taken, timeout_s=timeout_s):
+            if not await member.rows.wait_until(is_taken, timeout_s=timeout_s):
                 return
         elif assignment.is_queued(row):
             waited_ms = member.now_ms() - next(iter(assignment.queued.values()), member.now_ms())
-            if not await member.wait_until(is_taken, timeout_s=QUEUE_TIMEOUT_S - waited_ms / 1_000):
+            left_s = QUEUE_TIMEOUT_S - waited_ms / 1_000
+            if not await member.rows.wait_until(is_taken, timeout_s=left_s):
                 return
-        await member.wait_until(lambda: self._is_placed(row), timeout_s=PLACEMENT_TIMEOUT_S)
+        await member.rows.wait_until(lambda: self._is_placed(row), timeout_s=PLACEMENT_TIMEOUT_S)
 
     def _is_placed(self, row: JobRow) -> bool:
         """Returns whether a job has started, has ended, or has lost its row to another job."""

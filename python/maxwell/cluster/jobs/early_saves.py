@@ -112,7 +112,7 @@ class EarlySaves:
         ending = abridge_ending(encode_exit_record(lost), BRIEF_BYTES_MAX)
         saved = SavedWork(row.fence, ending, packed.digest, tuple(nodes))
         member.reconciler.amend(row.name, row.id, partial(_with_saved_work, saved))
-        member.wake()
+        member.rows.wake()
 
 
 def _with_saved_work(saved: SavedWork, row: JobRow) -> JobRow:

@@ -76,7 +76,7 @@ class EngineMonitor:
             self._member.reconciler.capacity.on_process_exit(
                 change.process.name, change.process.pid
             )
-            self._member.wake()
+            self._member.rows.wake()
 
     async def poll_metrics(self) -> None:
         """Refreshes the figures of the next heartbeat, until cancelled."""
@@ -101,7 +101,7 @@ class EngineMonitor:
             reconciler.leases.is_draining = True
             reconciler.leases.is_shutting_down = True
             reconciler.request_heartbeat()
-            self._member.wake()
+            self._member.rows.wake()
         reconciler.capacity.busy_gpus = sum(card.state == "busy" for card in node.gpus)
         peak_mw = min(self._config.full_mw, node.power_cap_mw or self._config.full_mw)
         reconciler.capacity.idle_headroom_mw = peak_mw - self._config.idle_mw
@@ -112,7 +112,7 @@ class EngineMonitor:
             reconciler.request_heartbeat()
         if problem != before.problem:
             log(f"taking no new jobs: {problem}" if problem else "taking jobs again")
-            self._member.wake()
+            self._member.rows.wake()
 
     async def poll_processes(self) -> None:
         """Samples the local processes, until cancelled."""
@@ -133,7 +133,7 @@ class EngineMonitor:
             }
             self._member.reconciler.capacity.on_sample(loads, self._host.available_memory_bytes())
             is_paced = await self._poll_batch_room()
-            self._member.wake()
+            self._member.rows.wake()
             if not processes or (self._has_room() and not is_paced):
                 quiet_s = min(METRICS_INTERVAL_S, QUIET_S_PER_PROCESS * len(processes))
                 try:
@@ -167,7 +167,7 @@ class EngineMonitor:
                 self._member.reconciler.capacity.on_process_sample(
                     name, self._load_of(process), self._host.available_memory_bytes()
                 )
-                self._member.wake()
+                self._member.rows.wake()
                 return
 
     def _load_of(self, process: api.Process) -> ProcessLoad:

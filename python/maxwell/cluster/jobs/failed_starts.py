@@ -50,12 +50,12 @@ class FailedStarts:
         successes = health.successes
         self._followed += 1
         try:
-            await member.wait_until(
+            await member.rows.wait_until(
                 lambda: member.jobs.get(row.name, row).state == "ended",
                 timeout_s=FOLLOW_S,
                 job=row.name,
             )
-            now = await member.find_job(row.name) or row
+            now = await member.rows.find_job(row.name) or row
         finally:
             self._followed -= 1
         if now.id != row.id or now.node == member.name or health.successes != successes:

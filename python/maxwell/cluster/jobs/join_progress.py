@@ -10,7 +10,6 @@ from maxwell.cluster.jobs.error_boundary import log
 if TYPE_CHECKING:
     from maxwell.cluster.jobs.engine_monitor import EngineMonitor
     from maxwell.cluster.jobs.member_interface import MemberContext
-    from maxwell.cluster.jobs.row_sync import RowSync
     from maxwell.cluster.transport.connection import Client
 
 REPORT_INTERVAL_S: Final = 10.0
@@ -23,9 +22,8 @@ class JoinProgress:
         client: the NATS client, once it has connected.
     """
 
-    def __init__(self, member: MemberContext, rows: RowSync, monitor: EngineMonitor) -> None:
+    def __init__(self, member: MemberContext, monitor: EngineMonitor) -> None:
         self._member = member
-        self._rows = rows
         self._monitor = monitor
         self.client: Client | None = None
 
@@ -35,9 +33,10 @@ class JoinProgress:
         if self.client is None or not self.client.is_connected:
             return "waiting for a connection to NATS"
         # A member creates its store once the engine has answered its first requests.
-        if self._rows.store is None or not self._monitor.is_responsive():
+        store = self._member.rows.store
+        if store is None or not self._monitor.is_responsive():
             return "waiting for its engine to respond"
-        if not self._rows.store.is_synced:
+        if not store.is_synced:
             return "waiting for NATS to send the cluster's records"
         return "waiting for NATS to store its heartbeat"
 

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Protocol
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.cluster.core.actions import WriteJob
     from maxwell.cluster.core.reconciler import Reconciler
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.env_encryption import EnvEncryption
@@ -16,6 +15,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.jobs.local import LocalJobs
     from maxwell.cluster.jobs.remote_billing import RemoteBilling
     from maxwell.cluster.jobs.rewards import ClusterRewards
+    from maxwell.cluster.jobs.row_sync import RowSync
     from maxwell.cluster.jobs.vms.local_vms import LocalVms
     from maxwell.cluster.jobs.workdir_transfer import JobDirectories
     from maxwell.cluster.transport.relay import Relay
@@ -44,6 +44,9 @@ class MemberContext(Protocol):
 
     @property
     def reconciler(self) -> Reconciler: ...
+
+    @property
+    def rows(self) -> RowSync: ...
 
     @property
     def relay(self) -> Relay: ...
@@ -86,20 +89,6 @@ class MemberContext(Protocol):
 
     async def check_health(self) -> None: ...
 
-    async def load_job(self, name: str) -> JobRow | None: ...
-
-    async def find_job(self, name: str) -> JobRow | None: ...
-
-    async def scan_jobs(self) -> bool: ...
-
     def has_jobs_of(self, home: str) -> bool: ...
 
     def now_ms(self) -> int: ...
-
-    async def write(self, action: WriteJob) -> int | None: ...
-
-    def wake(self, job: str = "") -> None: ...
-
-    async def wait_until(
-        self, predicate: Callable[[], bool], *, timeout_s: float | None = None, job: str = ""
-    ) -> bool: ...

@@ -100,11 +100,12 @@ class PinnedProcesses:
         with suppress(MaxwellError, TimeoutError):
             async with asyncio.timeout(2 * PUBLISH_TIMEOUT_S):
                 while member.reconciler.has_lease(member.now_ms()):
-                    row, revision = await member.load_job(name), member.reconciler.revision_of(name)
+                    row = await member.rows.load_job(name)
+                    revision = member.reconciler.revision_of(name)
                     if (row and row.state != "ended") or await self.is_used_by_peer(name):
                         return False
                     taken = replace(row or self._placeholder(name), superseded_on=member.name)
-                    if await member.write(WriteJob(taken, revision)):
+                    if await member.rows.write(WriteJob(taken, revision)):
                         if row is not None and name in self._claimed:
                             self._superseded[name] = row
                         break
@@ -130,7 +131,7 @@ class PinnedProcesses:
         member, before = self._member, self._superseded.pop(name, None)
         if before is not None:  # No process was started, so the name keeps its earlier meaning.
             member.reconciler.amend(name, before.id, partial(self._given_back, before))
-            member.wake()
+            member.rows.wake()
         self._publish()
 
     def _given_back(self, before: JobRow, row: JobRow) -> JobRow:
@@ -141,7 +142,7 @@ class PinnedProcesses:
         """Waits briefly until each name refers to the new pinned process, not to a finished job."""
         # A fleet file claims no names in advance.
         await asyncio.gather(*map(self._take_row, {*names} - self._claimed))
-        await self._member.wait_until(
+        await self._member.rows.wait_until(
             lambda: not any(map(self._is_shadowed, names)), timeout_s=PUBLISH_TIMEOUT_S
         )
 
@@ -161,7 +162,7 @@ class PinnedProcesses:
             member.reconciler.amend(
                 name, member.jobs[name].id, lambda row: replace(row, superseded_on=member.name)
             )
-            member.wake()
+            member.rows.wake()
 
     def _on_change(self, change: Change) -> None:
         self._forward_change(change)

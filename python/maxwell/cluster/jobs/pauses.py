@@ -27,4 +27,4 @@ def store_pause(member: MemberContext, process: Process) -> None:
         return replace(now, is_paused=is_paused) if is_current or follows else now
 
     member.reconciler.amend(row.name, row.id, change)
-    member.wake()
+    member.rows.wake()

@@ -120,7 +120,7 @@ class ProviderProbes:
             is_old = self._member.now_ms() - suspicion.latest_ms >= JOB_ENDPOINT_MS
             if self._errors.get(endpoint) == "" or (endpoint.origin and is_old):
                 del self._suspicions[endpoint]
-                self._member.wake()
+                self._member.rows.wake()
 
     def _publish(self) -> None:
         probes: list[ProviderProbe] = []
@@ -132,4 +132,4 @@ class ProviderProbes:
         if tuple(probes) != reconciler.metrics.probes:
             reconciler.metrics = replace(reconciler.metrics, probes=tuple(probes))
             reconciler.request_heartbeat()
-            self._member.wake()
+            self._member.rows.wake()

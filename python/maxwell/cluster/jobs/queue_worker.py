@@ -69,7 +69,7 @@ class QueueWorker:
 
     async def _pull_jobs(self) -> None:
         while True:
-            await self._member.wait_until(lambda: self._mode() is not None)
+            await self._member.rows.wait_until(lambda: self._mode() is not None)
             waits = self._mode() == "wait"
             self._published.clear()
             if not (await self._queue.pull(partial(self._take, waits), waits=waits) or waits):
@@ -85,7 +85,7 @@ class QueueWorker:
         if mode is None or (has_waited and mode != "wait"):
             return False  # The node took another job during the wait.
         if self._reconciler.revision_of(job.name) < job.revision:
-            await self._member.find_job(job.name)
+            await self._member.rows.find_job(job.name)
             if not self._reconciler.may_assign(self._member.now_ms()):
                 return False
         actions = self._reconciler.queue.take(job, deliveries, self._member.now_ms())

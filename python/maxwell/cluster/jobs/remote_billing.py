@@ -220,8 +220,8 @@ class RemoteBilling:
         member.reconciler.amend(
             row.name, row.id, lambda now: replace(now, grants=()) if now.fence == row.fence else now
         )
-        member.wake()
-        if not await member.wait_until(is_removed, timeout_s=WRITE_TIMEOUT_S, job=row.name):
+        member.rows.wake()
+        if not await member.rows.wait_until(is_removed, timeout_s=WRITE_TIMEOUT_S, job=row.name):
             raise NodeError(f"cluster request timed out: {row.name!r} has no funds", code="MX2030")
         self._next_shares.pop(row.id, None)
         await self.shares.release(row.grants)
@@ -309,7 +309,7 @@ class RemoteBilling:
         homes = self.homes
         if due := [row.name for row in rows if row.home in homes and self._is_due(row)]:
             await asyncio.gather(*map(self._maintain, due))
-            self._member.wake()
+            self._member.rows.wake()
 
     def _is_due(self, row: JobRow) -> bool:
         if any(attempt.used or self._is_removed(attempt.node) for attempt in row.lives):

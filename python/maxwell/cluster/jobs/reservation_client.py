@@ -155,7 +155,7 @@ class ReservationClient:
             unused -= {f"{id_}.0" for id_, size in sizes.items() if size == 1}
         self._sweeps[home] = (self._member.now_ms(), unused)
         # A write by a process that has died may have been stored after this one's first scan.
-        if unused & suspects and await self._member.scan_jobs():
+        if unused & suspects and await self._member.rows.scan_jobs():
             await self.release((unused & suspects) - self._shares_in_rows(home))
         if swept_ms is None:
             for share in used - listing.credits.keys():

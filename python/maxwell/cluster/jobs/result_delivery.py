@@ -267,7 +267,7 @@ class ResultDelivery:
         self._retry_at_ms[row.id] = member.now_ms() + RETRY_MS
         if health.problem_ms(member.now_ms()) >= SPACE_WAIT_MS:
             member.reconciler.amend(row.name, row.id, partial(replace, awaits_space=True))
-            member.wake()
+            member.rows.wake()
         return True
 
     async def _may_arrive(self, row: JobRow) -> bool:
@@ -312,7 +312,7 @@ class ResultDelivery:
         is_deletable = row.folder != row.sent and (delivery.is_kept or not delivery.error)
         self._finished[row.id] = row if is_deletable else None
         member.reconciler.amend(row.name, row.id, partial(_closed, add_warnings, delivery))
-        member.wake()
+        member.rows.wake()
 
     def _delete(self, rows: list[JobRow | None]) -> None:
         """Deletes archives on all nodes. A copy on an unreachable node expires instead."""

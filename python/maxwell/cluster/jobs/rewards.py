@@ -85,7 +85,7 @@ class ClusterRewards:
         with suppress(MaxwellError):  # The node is stopping.
             listing = await self._engine.request(rpc.ListRewards(), rpc.RewardList)
             fingerprints = {name: info.fingerprint for name, info in listing.rewards.items()}
-            await self._member.wait_until(lambda: self._member.is_connected)
+            await self._member.rows.wait_until(lambda: self._member.is_connected)
             for name, fingerprint in (fingerprints | listing.pinned).items():
                 owner = local
                 if fingerprint:
@@ -95,11 +95,13 @@ class ClusterRewards:
                 request = rpc.SetRewardOwner(name, "" if owner == local else owner)
                 await self._engine.request(request, rpc.Verdicts)
         self._is_registered = True
-        self._member.wake()
+        self._member.rows.wake()
 
     async def wait_registered(self) -> None:
         """Waits briefly for `register`, so that a submission just after joining is not rejected."""
-        await self._member.wait_until(lambda: self._is_registered, timeout_s=REGISTER_TIMEOUT_S)
+        await self._member.rows.wait_until(
+            lambda: self._is_registered, timeout_s=REGISTER_TIMEOUT_S
+        )
 
     async def streams_of(self, rewards: Sequence[str]) -> tuple[str, ...] | None:
         """Returns the output streams that `rewards` read, or None if the job must run here."""

@@ -85,14 +85,14 @@ class StrandedJobs:
                 if self._possible_moves(endpoint) and await self._probes.fails(endpoint):
                     for name, target in self._possible_moves(endpoint).items():
                         self._reconciler.migrate(name, target)
-                    self._member.wake()
+                    self._member.rows.wake()
 
     async def successor(self, row: JobRow, failed: Process) -> str:
         """Returns the node that should repeat a failed job, if this node's connection is why."""
         stall = self._update_stall(row, failed)
         if stall is None or stall.is_judge_only or row.restart == "never":
             return ""
-        await self._member.wait_until(
+        await self._member.rows.wait_until(
             lambda: self._are_probes_conclusive(row, stall.endpoint), timeout_s=_PROBES_TIMEOUT_S
         )
         endpoint = stall.endpoint

@@ -156,7 +156,7 @@ class ThermalMigration:
             target = reconciler.pick_node(row)
             if target != reconciler.name:
                 reconciler.migrate(name, target)
-        self._member.wake()
+        self._member.rows.wake()
 
     def _update_controller(self, power_mw: dict[str, int]) -> None:
         controller, reconciler = self._controller, self._member.reconciler
@@ -203,7 +203,7 @@ class ThermalMigration:
                 nodes = self._member.reconciler.nodes.values()
                 target = next((node.name for node in nodes if node.pilot == number), "")
                 self._member.reconciler.migrate(name, target)
-                self._member.wake()
+                self._member.rows.wake()
             case Freeze():
                 self._member.local_jobs.freeze(name)
             case Thaw():

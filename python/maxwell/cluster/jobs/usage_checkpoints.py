@@ -84,8 +84,8 @@ async def _store(member: MemberContext, name: str, version: int, usage: JobUsage
         return attempt.state == "ended" or is_stored()
 
     reconciler.amend(name, attempt.id, update)
-    member.wake()
-    await member.wait_until(is_decided, timeout_s=TIMEOUT_S)
+    member.rows.wake()
+    await member.rows.wait_until(is_decided, timeout_s=TIMEOUT_S)
     return is_stored()
 
 
@@ -101,4 +101,4 @@ async def follow_late_usage(
             now = member.jobs.get(row.name, row)
             change = with_late_usage(now, reported.models, usage.job_models)
             member.reconciler.amend(row.name, row.id, change)
-            member.wake()
+            member.rows.wake()

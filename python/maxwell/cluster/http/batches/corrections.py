@@ -99,7 +99,7 @@ class BatchCorrections:
             self.jobs[job.id], row = job, self._member.jobs.get(job.name)
             if row is None or row.id != job.id:
                 try:
-                    row = await self._member.load_job(job.name)
+                    row = await self._member.rows.load_job(job.name)
                 except MaxwellError:  # NATS is unreachable.
                     return
             if row is None or row.id != job.id:

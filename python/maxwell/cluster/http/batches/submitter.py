@@ -395,7 +395,7 @@ class BatchSubmitter:
             batch.waiting.add(job.index)
             if row.avoided != (nodes := batch.state.avoided_nodes):
                 self._member.reconciler.amend(row.name, row.id, partial(replace, avoided=nodes))
-                self._member.wake()
+                self._member.rows.wake()
         elif job.index in batch.waiting:
             batch.waiting.remove(job.index)
             if batch.state.startable:
@@ -478,7 +478,7 @@ class BatchSubmitter:
         member = self._member
         found = member.jobs.get(job.name)
         if job.may_exist or job.is_stored:
-            found = await member.load_job(job.name)
+            found = await member.rows.load_job(job.name)
         if found is None or found.id != job.id:
             try:
                 template = await self._template_of(job)

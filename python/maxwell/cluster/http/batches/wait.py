@@ -76,7 +76,7 @@ async def _may_be_moving(member: Member, name: str) -> bool:
         if holder is not None and not (holder.is_up or holder.is_removed):
             return True
     # A node that has just failed still seems to be up, and one that has returned is not ready.
-    row = await member.find_job(member_name(name, 1))
+    row = await member.rows.find_job(member_name(name, 1))
     if row is not None and row.batch == name:
         return True
     peers = (node for node in reconciler.nodes.values() if node.is_up and node.name != member.name)

@@ -251,7 +251,7 @@ class SharedSecrets:
         if text != reconciler.metrics.key_secret:
             reconciler.metrics = replace(reconciler.metrics, key_secret=text)
             reconciler.request_heartbeat()
-            self._member.wake()
+            self._member.rows.wake()
 
     async def await_stored(self) -> None:
         """Waits briefly for the cluster to have this node's secret."""
@@ -261,7 +261,7 @@ class SharedSecrets:
             row = reconciler.nodes.get(reconciler.name)
             return row is not None and row.key_secret == reconciler.metrics.key_secret
 
-        await self._member.wait_until(is_stored, timeout_s=_STORE_TIMEOUT_S)
+        await self._member.rows.wait_until(is_stored, timeout_s=_STORE_TIMEOUT_S)
 
     def load(self) -> list[bytes]:
         """Returns the current secrets of the other nodes, including those that are gone."""

@@ -138,7 +138,7 @@ class LocalVms:
     async def supervise(self, name: str, fence: int) -> None:
         """Tracks a job's VM and carries out its moves until cancelled. Ignores other jobs."""
         member = self._member
-        await member.wait_until(lambda: member.is_connected or name in member.reconciler.jobs)
+        await member.rows.wait_until(lambda: member.is_connected or name in member.reconciler.jobs)
         row = member.reconciler.jobs.get(name)
         if row is None or row.vm is None or row.fence != fence:
             return
@@ -199,7 +199,7 @@ class LocalVms:
             log(f"failed to move job {row.name} to node {action.target}: {error.message}")
             failure = _FAILURES.get(error.code, "transfer")
             self._member.reconciler.on_move_failed(row.name, row.fence, failure, error.message)
-            self._member.wake()
+            self._member.rows.wake()
         else:
             vm.sent = action
 
@@ -207,7 +207,7 @@ class LocalVms:
         if row.vm_checkpoint is not None:
             change = vm_rows.mark_resumed(self._member.name, row.vm_checkpoint.id)
             self._member.reconciler.amend(row.name, row.id, change)
-            self._member.wake()
+            self._member.rows.wake()
 
     # Exiting.
 

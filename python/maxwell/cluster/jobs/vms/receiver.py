@@ -104,7 +104,7 @@ class VmReceiver:
 
     async def _receive(self, request: VmTransfer) -> None:
         member = self._member
-        row = await member.load_job(request.name)
+        row = await member.rows.load_job(request.name)
         if row is None or row.vm is None or row.id != request.job_id:
             raise NodeError(f"node {member.name} does not know job {request.name}", code="MX2002")
         await prepare_host(row)
