@@ -56,7 +56,6 @@ from maxwell.node.http.handlers import Handlers
 from maxwell.node.http.job_logs import LogQuery
 from maxwell.node.http.query import Query
 from maxwell.node.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
-from maxwell.node.http.routes import ROUTES
 from maxwell.node.http.short_names import NAME_PREFIX
 from maxwell.node.http.task_logs import task_attempt_logs
 from maxwell.node.http.validation import read_funding, read_json_body
@@ -482,7 +481,7 @@ class ClusterHandlers(LocalHandlers):
 
     async def directory(self, request: Request) -> Response:
         """Streams a kept result from any node, or else a local VM's uploaded directory."""
-        query = Query(next(r for r in ROUTES if r.name == "directory"), request.query_params)
+        query = Query("directory", request.query_params)
         if not (result_id := query.string("result")):
             return await super().directory(request)
         wanted = Wanted.by_id(request.path_params["name"], result_id)

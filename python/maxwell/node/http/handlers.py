@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -41,7 +41,7 @@ from maxwell.node.http.job_logs import LocalLogs, LogQuery, stream_logs
 from maxwell.node.http.job_ports import connect_port
 from maxwell.node.http.query import Query
 from maxwell.node.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
-from maxwell.node.http.routes import CSV_TYPE, LINES_TYPE, METRICS_TYPE, ROUTES, TEXT_TYPE
+from maxwell.node.http.routes import CSV_TYPE, LINES_TYPE, METRICS_TYPE, TEXT_TYPE
 from maxwell.node.http.sandbox_submissions import as_sandbox, read_network, read_timeout
 from maxwell.node.http.short_names import NAME_PREFIX
 from maxwell.node.http.streams import LogFollowThrottle, read_feed
@@ -87,7 +87,6 @@ if TYPE_CHECKING:
 
 INPUT_BYTES: Final = 64 << 10
 """Maximum amount of stdin data in flight to a process."""
-_ROUTES: Final = {route.name: route for route in ROUTES}
 _RESUME_HINT: Final = (
     f"to pass variables or other options, add them to the response of GET {api.API}/processes/NAME/"
     "retry?resume=1, and submit that"
@@ -95,7 +94,7 @@ _RESUME_HINT: Final = (
 
 
 class Handlers:
-    """Implements each route in `ROUTES` as a method of the same name."""
+    """Implements each route in `ROUTES` as an attribute of the same name."""
 
     def __init__(
         self, engine: EngineClient, history: History, logs: Path, uploads: UploadStore
@@ -106,11 +105,18 @@ class Handlers:
         self._uploads = uploads
         self._throttle = LogFollowThrottle()
         self._directories = WorkDirectoryService(engine, uploads)
-        access = JobAccess(engine)
-        self._commands, self._archives = ExecService(access), ArchiveService(access)
-        self._access, self._files = access, FileService(access)
         self._probing = asyncio.Lock()
         self._copying = asyncio.Semaphore(COPIES_AT_ONCE_MAX)
+
+        # The routes that enter a job.
+        access = JobAccess(engine)
+        commands, files, archives = ExecService(access), FileService(access), ArchiveService(access)
+        self.exec, self.exec_input = commands.start, commands.input
+        self.exec_commands = commands.commands
+        self.files, self.file_action, self.file_events = files.entries, files.act, files.watch
+        self.file_data, self.put_file_data = files.read, files.write
+        self.archive, self.put_archive = archives.download, archives.upload
+        self.port = partial(connect_port, access)
 
     async def submit(self, request: Request) -> Response:
         names = await self.take(await read_submit_body(request))
@@ -363,39 +369,6 @@ class Handlers:
     async def delete_directory(self, request: Request) -> Response:
         await self._directories.delete(_name(request))
         return Response(status_code=204)
-
-    async def exec(self, request: Request) -> Response:
-        return await self._commands.start(request)
-
-    async def exec_input(self, request: Request) -> Response:
-        return await self._commands.input(request)
-
-    async def exec_commands(self, request: Request) -> Response:
-        return await self._commands.commands(request)
-
-    async def files(self, request: Request) -> Response:
-        return await self._files.entries(request)
-
-    async def file_action(self, request: Request) -> Response:
-        return await self._files.act(request)
-
-    async def file_data(self, request: Request) -> Response:
-        return await self._files.read(request)
-
-    async def put_file_data(self, request: Request) -> Response:
-        return await self._files.write(request)
-
-    async def file_events(self, request: Request) -> Response:
-        return await self._files.watch(request)
-
-    async def port(self, request: Request) -> Response:
-        return await connect_port(self._access, request)
-
-    async def archive(self, request: Request) -> Response:
-        return await self._archives.download(request)
-
-    async def put_archive(self, request: Request) -> Response:
-        return await self._archives.upload(request)
 
     async def pause(self, request: Request) -> Response:
         status = await self._pause_or_resume(messages.Pause(_name(request)))
@@ -658,4 +631,4 @@ async def read_submit_body(request: Request) -> api.Submission:
 
 
 def _query(request: Request, route: str) -> Query:
-    return Query(_ROUTES[route], request.query_params)
+    return Query(route, request.query_params)

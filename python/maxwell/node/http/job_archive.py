@@ -13,7 +13,6 @@ from starlette.responses import Response
 from maxwell.node.http.agent_tool import FAILURES, AgentTool, path_parameter, tool_command
 from maxwell.node.http.exec_slots import TRANSFERS
 from maxwell.node.http.query import Query
-from maxwell.node.http.routes import ROUTES
 from maxwell.records.api.models import TAR_TYPE
 
 if TYPE_CHECKING:
@@ -21,7 +20,6 @@ if TYPE_CHECKING:
 
     from maxwell.node.http.job_access import JobAccess
 
-_ROUTES: Final = {route.name: route for route in ROUTES}
 _MISSING: Final = "relative paths start at the job's working directory; ~ and wildcards are literal"
 _FAILURES: Final = {**FAILURES, 2: (404, "MX1101", _MISSING), 5: FAILURES[3], 6: FAILURES[1]}
 
@@ -50,7 +48,7 @@ class ArchiveService:
         return tool.failure("copy to", _FAILURES)
 
     async def _start(self, request: Request, route: str, verb: str, stack: ExitStack) -> AgentTool:
-        query = Query(_ROUTES[route], request.query_params)
+        query = Query(route, request.query_params)
         modes = [f"{verb}-{flag}" for flag in ("file", "follow", "rename") if query.flag(flag)]
         mode, user = modes[0] if modes else verb, query.string("user") or ""
         command = tool_command("archive", mode, path_parameter(request), user=user)

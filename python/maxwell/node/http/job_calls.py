@@ -11,7 +11,7 @@ from starlette.responses import Response, StreamingResponse
 
 from maxwell.node.http.batch_calls import BatchCalls
 from maxwell.node.http.query import Query
-from maxwell.node.http.routes import LINES_TYPE, ROUTES
+from maxwell.node.http.routes import LINES_TYPE
 from maxwell.records.api.call_log import CALLS_STREAM, CallLogDecoder
 from maxwell.records.transcript_log import TRANSCRIPTS_STREAM, TranscriptDecoder
 
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable
     from pathlib import Path
 
-_ROUTE: Final = next(route for route in ROUTES if route.name == "calls")
 _encoder: Final = msgspec.json.Encoder()
 
 
@@ -27,7 +26,7 @@ async def calls_response(
     request: Request, logs: Callable[[Request], Awaitable[Response]], directory: Path
 ) -> Response:
     """Responds with JSON lines. `logs` is the handler that authorises and routes log requests."""
-    follow = Query(_ROUTE, request.query_params).flag("follow")
+    follow = Query("calls", request.query_params).flag("follow")
     batch = BatchCalls(request, directory)
     if (status := await batch.status(request.path_params["name"])) and status.batch:
         return StreamingResponse(batch.lines(status, follow=follow), media_type=LINES_TYPE)

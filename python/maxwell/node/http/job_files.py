@@ -19,7 +19,7 @@ from maxwell.node.http.agent_tool import (
 from maxwell.node.http.exec_slots import CONTROLS, STREAMS, TRANSFERS
 from maxwell.node.http.query import Query
 from maxwell.node.http.responses import encode, json_response
-from maxwell.node.http.routes import BYTES_TYPE, LINES_TYPE, ROUTES
+from maxwell.node.http.routes import BYTES_TYPE, LINES_TYPE
 from maxwell.node.http.validation import read_json_body
 from maxwell.records.api.exec_models import HEARTBEAT_S
 from maxwell.records.api.file_models import FileAction, FileEntry, FileEvent
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from maxwell.node.http.exec_slots import Pool
     from maxwell.node.http.job_access import JobAccess
 
-_ROUTES: Final = {route.name: route for route in ROUTES}
 _EVENT_BYTES_MAX: Final = 1 << 20
 _NAMESPACE: Final = "user."
 
@@ -117,7 +116,7 @@ class FileService:
 
 def _target(request: Request, route: str) -> tuple[Query, str, _Actor]:
     """Returns a request's parameters, its path and its user."""
-    query = Query(_ROUTES[route], request.query_params)
+    query = Query(route, request.query_params)
     actor = _Actor(query.string("user") or "", query.string("owner") or "")
     return query, _anchored(path_parameter(request), actor), actor
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from maxwell.errors import ConfigError
 from maxwell.node.http.query import Query
-from maxwell.node.http.routes import ROUTES, TEXT_TYPE
+from maxwell.node.http.routes import TEXT_TYPE
 from maxwell.node.http.streams import STREAMS, read_log
 from maxwell.records.api.call_log import CALLS_STREAM
 from maxwell.records.api.log_reader import LogFormat
@@ -23,8 +23,6 @@ if TYPE_CHECKING:
 
     from maxwell.node.http.engine_client import EngineClient, ProcessWatch
     from maxwell.node.http.streams import LogFollowThrottle
-
-_ROUTE = next(route for route in ROUTES if route.name == "logs")
 
 
 class Attempt(NamedTuple):
@@ -58,7 +56,7 @@ class LogQuery:
     """The parameters of a log request. Raises `ConfigError` if they are invalid."""
 
     def __init__(self, parameters: Mapping[str, str]) -> None:
-        query = Query(_ROUTE, parameters)
+        query = Query("logs", parameters)
         self.format = LogFormat(STREAMS.get(query.string("stream") or ""), query.flag("text"))
         stream = query.string("stream") or ""
         self.kind = stream if stream in (CALLS_STREAM, TRANSCRIPTS_STREAM) else ""

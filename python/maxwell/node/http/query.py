@@ -6,24 +6,26 @@ from datetime import date
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError, choices_hint
+from maxwell.node.http.routes import ROUTES
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from maxwell.node.http.routes import Parameter, Route
+    from maxwell.node.http.routes import Parameter
 
+_PARAMETERS: Final = {route.name: {p.name: p for p in route.parameters} for route in ROUTES}
 _FLAGS: Final = {"1": True, "true": True, "0": False, "false": False}
 
 
 class Query:
-    """The validated query parameters of a request.
+    """The validated query parameters of a request to the route with the name `route`.
 
     Raises:
         ConfigError: MX1001 for an unknown parameter, MX1006 for an invalid value.
     """
 
-    def __init__(self, route: Route, parameters: Mapping[str, str]) -> None:
-        known = {parameter.name: parameter for parameter in route.parameters}
+    def __init__(self, route: str, parameters: Mapping[str, str]) -> None:
+        known = _PARAMETERS[route]
         for name in parameters:
             if name not in known:
                 raise ConfigError(

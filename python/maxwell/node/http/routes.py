@@ -57,7 +57,7 @@ class ContentTypes(NamedTuple):
 
 
 class Route(NamedTuple):
-    """An API endpoint. Its handler method has the same name."""
+    """An API endpoint. Its handler has the same name."""
 
     name: str
     method: Literal["GET", "POST", "PUT", "DELETE"]
