@@ -25,7 +25,7 @@ def test_shortage_of_funds_stops_the_worst_trial_by_the_chosen_ranking(rank_by, 
         outputs=None,
         on_update=print,
     )
-    state = controller._state
+    state = controller.state
     for number, curve in enumerate([(1, 1, 1, 9, 9, 9), (5, 5, 5, 5, 5, 5)]):
         trial = state.trials[number]
         trial.turn, trial.was_refused = Turn(number, "improve", 99, 1), True

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 
     from maxwell.client.aio import AsyncNode
     from maxwell.race.config import RaceConfig, RaceOptions
+    from maxwell.race.state import RaceState
 
 LOCAL_PREFIX: Final = "trial"
 RESUME_UJ_MIN: Final = 10_000_000
@@ -140,7 +141,7 @@ class Race:
         """Ends the race early; `run` then returns the result so far."""
         self._is_interrupted = True
         if self._controller is not None:
-            self._controller.end("interrupted")
+            self._controller.state.end("interrupted")
 
     def check_directory(self, out: Path | None) -> None:
         """Raises `ConfigError` (MX1070) if the race needs a directory and has none."""
@@ -205,9 +206,9 @@ class Race:
                 store=store,
             )
             if saved is not None:
-                _announce_resume(controller, config, history, on_notice)
+                _announce_resume(controller.state, config, history, on_notice)
             if self._is_interrupted:
-                controller.end("interrupted")
+                controller.state.end("interrupted")
             await account.open()
             try:
                 if run_dir is not None and saved is None:
@@ -216,11 +217,11 @@ class Race:
                 await controller.run()
             finally:
                 if problem := await account.close():
-                    controller.warn("account", problem)
+                    controller.state.warn("account", problem)
                 if store is not None and outputs is not None:
                     outputs.close()
-                    _export(controller, store)
-        return controller.result()
+                    _export(controller.state, store)
+        return controller.state.result()
 
     async def _earlier_race(
         self, run_dir: RunDirectory, on_notice: Callable[[str], None]
@@ -247,13 +248,13 @@ class Race:
 
 
 def _announce_resume(
-    controller: RaceController,
+    state: RaceState,
     config: RaceConfig,
     history: History,
     on_notice: Callable[[str], None],
 ) -> None:
     """Says what is left to do, and ends the race if nothing can be done."""
-    if controller.result().ending == "target":
+    if state.result().ending == "target":
         on_notice("the race has already reached its target; change --target to continue")
         return
     kept, total = len(history.kept), len(config.trials)
@@ -262,10 +263,10 @@ def _announce_resume(
         f"{len(history.trials) - kept:,} to restart, {total - len(history.trials):,} not started"
     )
     if kept == total:
-        controller.end("finished")
+        state.end("finished")
     elif config.budget_uj - history.used_uj < min(config.budget_uj // 10, RESUME_UJ_MIN):
-        controller.end("budget")
-        controller.warn("budget", "--budget includes the energy already used; raise it to continue")
+        state.end("budget")
+        state.warn("budget", "--budget includes the energy already used; raise it to continue")
 
 
 def _set_aside_run(run_dir: RunDirectory, on_notice: Callable[[str], None]) -> None:
@@ -274,11 +275,11 @@ def _set_aside_run(run_dir: RunDirectory, on_notice: Callable[[str], None]) -> N
     run_dir.clear(has_events=False)
 
 
-def _export(controller: RaceController, store: RaceStore) -> None:
+def _export(state: RaceState, store: RaceStore) -> None:
     try:
-        store.export(controller.result())
+        store.export(state.result())
     except OSError as error:
-        controller.warn("save", f"failed to write to {store.directory.path}: {error.strerror}")
+        state.warn("save", f"failed to write to {store.directory.path}: {error.strerror}")
 
 
 async def _node_sizes(node: AsyncNode, config: RaceConfig) -> list[_ClusterNode]:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from maxwell.race.footprint import Footprint
     from maxwell.race.funding import RaceAccount
     from maxwell.race.policy import Stop, Turn
-    from maxwell.race.result import Ending, RaceResult
+    from maxwell.race.result import RaceResult
     from maxwell.race.resume import History
     from maxwell.race.store import RaceStore
     from maxwell.records.output_file_writer import OutputFiles
@@ -62,6 +62,9 @@ class RaceController:
         on_update: receives the state of the race twice a second.
         history: the results of earlier runs.
         store: saves attempts and values as they happen.
+
+    Attributes:
+        state: the standings. Its `end` ends the race at the next opportunity.
     """
 
     def __init__(
@@ -103,7 +106,7 @@ class RaceController:
             may_restart=not is_judged,
             is_judged=is_judged,
         )
-        self._state = RaceState(config, footprint, self._trials, self._policy, history, store)
+        self.state = RaceState(config, footprint, self._trials, self._policy, history, store)
         self._turns: dict[int, asyncio.Task[None]] = {}
         self._short_surveys = 0
         self._is_out_of_funds = False
@@ -114,7 +117,7 @@ class RaceController:
         started_s = time.monotonic()
         surveyed_s = -math.inf
         try:
-            while self._state.ending is None:
+            while self.state.ending is None:
                 if is_due := time.monotonic() - surveyed_s >= SURVEY_INTERVAL_S:
                     await self._survey()
                     surveyed_s = time.monotonic()
@@ -129,39 +132,27 @@ class RaceController:
                         return_when=asyncio.FIRST_COMPLETED,
                     )
         finally:
-            self.end("interrupted")
-            await RaceShutdown(self._config, self._state, self._is_exhausted).run(self._turns)
-            self._state.finish()
-
-    def end(self, ending: Ending) -> None:
-        """Ends the race at the next opportunity. The first ending wins."""
-        self._state.end(ending)
-
-    def warn(self, kind: str, text: str) -> None:
-        """Records a warning, unless there is one of this kind."""
-        self._state.warn(kind, text)
-
-    def result(self) -> RaceResult:
-        """Returns the current state of the race."""
-        return self._state.result()
+            self.state.end("interrupted")
+            await RaceShutdown(self._config, self.state, self._is_exhausted).run(self._turns)
+            self.state.finish()
 
     def _check_limits(self, elapsed_s: float) -> None:
-        config, used_uj = self._config, self._state.used_uj
+        config, used_uj = self._config, self.state.used_uj
         reserve_uj = min(config.budget_uj // 10, SHUTDOWN_UJ_PER_SLOT * self._slots)
-        reserve_uj += max((trial.mean_call_uj for trial in self._state.started), default=0)
-        reserve_uj += self._state.leader.judge_uj
+        reserve_uj += max((trial.mean_call_uj for trial in self.state.started), default=0)
+        reserve_uj += self.state.leader.judge_uj
         if used_uj >= config.budget_uj - reserve_uj:
-            self.end("budget")
+            self.state.end("budget")
         if config.duration_ns is not None and elapsed_s * 1e9 >= config.duration_ns:
-            self.end("duration")
-        if not self._state.improvements and stopping.is_pattern_hopeless(
-            self._state.started, sum(t.used_uj for t in self._state.started), config.warm_up_uj
+            self.state.end("duration")
+        if not self.state.improvements and stopping.is_pattern_hopeless(
+            self.state.started, sum(t.used_uj for t in self.state.started), config.warm_up_uj
         ):
-            self.end("no_values")
+            self.state.end("no_values")
 
     def _measure_rent(self, elapsed_s: float) -> None:
         """Tells the policy how a typical trial's rent compares with the race's rate of effort."""
-        started = self._state.started
+        started = self.state.started
         statuses = [trial.job.status for trial in started if trial.job and trial.is_resident]
         rents_uj_per_s = [1_000 * s.rent_credits / s.age_ms for s in statuses if s.age_ms]
         effort_uj = sum(trial.progress.effort_uj for trial in started)
@@ -175,8 +166,8 @@ class RaceController:
         completed = [number for number, task in self._turns.items() if task.done()]
         for number in completed:
             self._turns.pop(number).result()
-        self._state.settle()
-        if self._state.ending is not None:
+        self.state.settle()
+        if self.state.ending is not None:
             return
         await self._give_up()
         turns, stops = self._plan()
@@ -189,14 +180,14 @@ class RaceController:
         for trial in (self._trials[number] for number in completed):
             if trial not in running and trial.is_resident and self._config.may_pause:
                 reason = pause_reason(trial, self._policy.best, self._config.sign, running)
-                await trial.pause(reason, self._state.used_uj)
+                await trial.pause(reason, self.state.used_uj)
         # A new trial may need the memory, cards or ports that these hold until they exit.
         await asyncio.gather(*(self._stop(self._trials[n], reason) for n, reason in stops))
         for number, turn in turns.items():
-            if number not in self._turns and self._state.ending is None:
+            if number not in self._turns and self.state.ending is None:
                 self._start(turn, is_alone=self._count_resident(turns) == 1)
         if not (self._turns or turns):
-            self.end("budget" if self._is_out_of_funds else "finished")
+            self.state.end("budget" if self._is_out_of_funds else "finished")
 
     def _plan(self) -> tuple[dict[int, Turn], list[Stop]]:
         """Asks the policy for the turns that fill the free slots, and for the trials to stop."""
@@ -218,13 +209,13 @@ class RaceController:
         return turns, stops
 
     def _count_resident(self, planned: Iterable[int]) -> int:
-        trials = {*self._state.started, *(self._trials[number] for number in planned)}
+        trials = {*self.state.started, *(self._trials[number] for number in planned)}
         return sum(not trial.progress.is_done for trial in trials)
 
     def _start(self, turn: Turn, *, is_alone: bool) -> None:
         trial = self._trials[turn.trial]
         if not turn.restarts:
-            self._state.started.append(trial)
+            self.state.started.append(trial)
         elif not trial.reset():
             return
         trial.started_beside_others = not is_alone
@@ -232,12 +223,12 @@ class RaceController:
 
     async def _stop(self, trial: Trial, reason: str, *, is_pruned: bool = True) -> None:
         await trial.stop(reason, is_pruned=is_pruned)
-        self._state.record(trial)
-        self._state.settle()
+        self.state.record(trial)
+        self.state.settle()
 
     def _begin(self, turn: Turn) -> None:
         trial = self._trials[turn.trial]
-        self._state.begin(trial)
+        self.state.begin(trial)
         self._turns[turn.trial] = asyncio.create_task(self._run_turn(trial, turn))
 
     async def _run_turn(self, trial: Trial, turn: Turn) -> None:
@@ -245,13 +236,13 @@ class RaceController:
         if is_judged and trial.job is None:  # The first score is that of its untouched directory.
             await self._judge(trial)
         judged_uj = trial.progress.effort_uj
-        while self._state.ending is None and not trial.progress.is_done:
+        while self.state.ending is None and not trial.progress.is_done:
             await self._when_funded(trial, trial.run)
             if trial.job is None:
                 return
             await trial.watch()
             has_exited = trial.has_exited
-            self._state.record(trial)
+            self.state.record(trial)
             interval_uj = max(self._step_uj, JUDGE_INTERVAL_RATIO * trial.judge_uj)
             if is_judged:
                 if not has_exited and trial.progress.effort_uj < judged_uj + interval_uj:
@@ -265,13 +256,13 @@ class RaceController:
 
     async def _judge(self, trial: Trial) -> None:
         async def score() -> None:
-            self._state.record(trial, await trial.run_judge())
+            self.state.record(trial, await trial.run_judge())
 
         await self._when_funded(trial, score)
 
     async def _when_funded(self, trial: Trial, submit: Callable[[], Awaitable[None]]) -> None:
         """Calls `submit` until the account can pay for it, or the trial or the race ends."""
-        while self._state.ending is None and not trial.progress.is_done:
+        while self.state.ending is None and not trial.progress.is_done:
             trial.was_refused = False
             try:
                 return await submit()
@@ -284,7 +275,7 @@ class RaceController:
     def _paused(self) -> list[Trial]:
         return [
             trial
-            for trial in self._state.started
+            for trial in self.state.started
             if trial.turn and trial.turn.trial not in self._turns and not trial.progress.is_done
         ]
 
@@ -292,12 +283,12 @@ class RaceController:
         return trial.turn is not None and self._policy.is_stalled(trial.turn.trial)
 
     def _worst_stalled(self) -> Trial | None:
-        leader = self._state.leader
+        leader = self.state.leader
         stalled = [t for t in self._paused() if t is not leader and self._is_stalled(t)]
-        return max(stalled, key=self._state.rank, default=None)
+        return max(stalled, key=self.state.rank, default=None)
 
     async def _give_up(self) -> None:
-        leader, warm_up_uj = self._state.leader, self._config.warm_up_uj
+        leader, warm_up_uj = self.state.leader, self._config.warm_up_uj
         idle = [t for n in self._turns if stopping.is_idle(t := self._trials[n]) and not t.judge]
         is_contended = not self._config.may_pause and self._policy.has_queued
         for trial in (*self._paused(), *idle):
@@ -324,7 +315,7 @@ class RaceController:
                 trial.job.update(statuses[trial.name])
             else:
                 await trial.job.refresh()
-            self._state.record(trial)
+            self.state.record(trial)
             if trial.has_exited:
                 self._begin(trial.turn)  # Reads the rest of its output, or runs its judge.
             elif trial.job.status.bid_ppm > 2:  # That is `PAUSE_BID`.
@@ -332,11 +323,11 @@ class RaceController:
         await self._release_funds()
         if self._node.address.socket and not self._config.job.get("carry"):
             sizes = [
-                t.job.status.memory_bytes for t in self._state.started if t.job and t.is_resident
+                t.job.status.memory_bytes for t in self.state.started if t.job and t.is_resident
             ]
             self._has_free_memory = stopping.has_free_memory(sizes)
-        self._state.collect_warnings()
-        self._on_update(self._state.result())
+        self.state.collect_warnings()
+        self._on_update(self.state.result())
 
     async def _release_funds(self) -> None:
         """Stops the least promising trial if the account stays too low for a running one."""
@@ -350,7 +341,7 @@ class RaceController:
         worst = self._worst_stalled()
         if worst is None:
             self._is_out_of_funds = True
-            worst = max([*self._paused(), *blocked], key=self._state.rank)
+            worst = max([*self._paused(), *blocked], key=self.state.rank)
         await self._stop(worst, "the race's remaining budget could not pay for it", is_pruned=False)
 
     async def _is_exhausted(self) -> bool:
