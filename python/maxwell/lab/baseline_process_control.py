@@ -27,28 +27,18 @@ class Worker:
         self.spec = spec
         self.pid = pid
         self.read_fd = read_fd
-        self.partial = b""
-        """An incomplete line read from the result pipe."""
         self.outcome = "survived"
         self._clock = ProcessCpuClock(pid)
-        self._start_ns = 0
-
-    def fileno(self) -> int:
-        """Returns the file descriptor of the result pipe."""
-        return self.read_fd
+        self.startup_ns = 0
+        """CPU time that the process used before `reset_clock` was called."""
 
     def reset_clock(self) -> None:
         """Resets the CPU time counter."""
-        self._start_ns = self._clock.read()
-
-    @property
-    def startup_ns(self) -> int:
-        """CPU time that the process used before `reset_clock` was called."""
-        return self._start_ns
+        self.startup_ns = self._clock.read()
 
     def cpu_ns(self) -> int:
         """Returns the process's CPU time since `reset_clock` was called."""
-        return self._clock.read() - self._start_ns
+        return self._clock.read() - self.startup_ns
 
     def pause(self) -> None:
         """Pauses the process with SIGSTOP."""

@@ -1,6 +1,6 @@
 """Baseline CPU schedulers, none of which considers the value of a guest's work.
 
-- `FairShare`: Linux's fair scheduler (EEVDF) with equal weights.
+- `Scheduler`: Linux's fair scheduler (EEVDF) with equal weights.
 - `Quota`: an equal CPU rate per process, enforced by cgroup bandwidth control if available,
   otherwise by stopping the process for the rest of the period.
 - `Stride`: user-space stride scheduling with equal tickets (C. Waldspurger and W. Weihl, "Stride
@@ -14,7 +14,7 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from maxwell.lab.cpu_quota import CpuGroups
 
@@ -29,47 +29,27 @@ PERIOD_NS: Final = 100_000_000
 """Quota period, matching the default of the kernel's bandwidth control."""
 
 
-class Scheduler(Protocol):
-    """Allocates CPU time among a baseline's processes."""
-
-    def start(self, lanes: Sequence[Sequence[Worker]]) -> None:
-        """Starts scheduling. `lanes` holds one list of stopped processes per core."""
-        ...
-
-    def tick(self, now_ns: int) -> bool:
-        """Runs every `TICK_NS`; returns False once no process can run again."""
-        ...
-
-    def close(self) -> None:
-        """Releases the scheduler's system resources."""
-        ...
-
-    @property
-    def description(self) -> str:
-        """Human-readable description of the scheduler."""
-        ...
-
-
-class FairShare:
-    """Delegates scheduling to the Linux fair scheduler."""
+class Scheduler:
+    """Allocates CPU time among a baseline's processes. This one leaves that to Linux."""
 
     description = "Linux's fair scheduler, equal weights"
 
     def start(self, lanes: Sequence[Sequence[Worker]]) -> None:
-        """Resumes all processes."""
+        """Starts scheduling. `lanes` holds one list of stopped processes per core."""
         for lane in lanes:
             for worker in lane:
                 worker.resume()
 
     def tick(self, now_ns: int) -> bool:
+        """Runs every `TICK_NS`; returns False once no process can run again."""
         del now_ns
         return True
 
     def close(self) -> None:
-        """Does nothing; this scheduler holds no resources."""
+        """Releases the scheduler's system resources."""
 
 
-class Quota:
+class Quota(Scheduler):
     """Limits each process to an equal fraction of its core.
 
     Args:
@@ -82,12 +62,10 @@ class Quota:
         self._used_ns: dict[int, int] = {}
         self._halted: set[int] = set()
         self._period_end_ns = 0
-
-    @property
-    def description(self) -> str:
-        """Description of the quota and its enforcement mechanism."""
-        means = self._groups.description if self._groups is not None else "SIGSTOP and SIGCONT"
-        return f"an equal CPU quota per process of each {PERIOD_NS // 1_000_000} ms, by {means}"
+        means = groups.description if groups is not None else "SIGSTOP and SIGCONT"
+        self.description = (
+            f"an equal CPU quota per process of each {PERIOD_NS // 1_000_000} ms, by {means}"
+        )
 
     def start(self, lanes: Sequence[Sequence[Worker]]) -> None:
         """Applies the quotas and resumes all processes."""
@@ -126,7 +104,7 @@ class Quota:
             self._groups.close()
 
 
-class Stride:
+class Stride(Scheduler):
     """Shares each core equally by running its least-served process (stride scheduling)."""
 
     description = f"stride scheduling, equal tickets, quantum {TICK_NS // 1_000_000} ms, by signals"
@@ -144,9 +122,6 @@ class Stride:
         for queue in self._queues:
             queue.reschedule()
         return True
-
-    def close(self) -> None:
-        """Does nothing; this scheduler holds no resources."""
 
 
 class StrideQueue:
@@ -172,23 +147,20 @@ class StrideQueue:
         self._running = following
 
 
-class Allowance:
+class Allowance(Scheduler):
     """Gives each process `total_ns` of CPU time, then stops it permanently."""
 
     def __init__(self, total_ns: int) -> None:
         self._total_ns = total_ns
         self._running: list[Worker] = []
-
-    @property
-    def description(self) -> str:
-        """Description of the scheduler and its CPU budget."""
-        return f"an equal CPU budget of {self._total_ns / 1e9:.3g} s per process, then stopped"
+        self.description = (
+            f"an equal CPU budget of {total_ns / 1e9:.3g} s per process, then stopped"
+        )
 
     def start(self, lanes: Sequence[Sequence[Worker]]) -> None:
         """Resumes all processes."""
         self._running = [worker for lane in lanes for worker in lane]
-        for worker in self._running:
-            worker.resume()
+        super().start(lanes)
 
     def tick(self, now_ns: int) -> bool:
         """Stops processes that exhausted their budget; returns False when none remain."""
@@ -199,9 +171,6 @@ class Allowance:
                 worker.outcome = "stopped"
                 self._running.remove(worker)
         return bool(self._running)
-
-    def close(self) -> None:
-        """Does nothing; this scheduler holds no resources."""
 
 
 def quota() -> Quota:

@@ -185,9 +185,8 @@ def _run_baseline(
     show: Callable[[int], None],
 ) -> Side:
     from maxwell.lab.baseline import BaselineRunner
-    from maxwell.lab.baseline_schedulers import Allowance, FairShare, Scheduler, Stride, quota
+    from maxwell.lab.baseline_schedulers import Allowance, Scheduler, Stride, quota
 
-    scheduler: Scheduler
     match side:
         case "quota":
             scheduler = quota()
@@ -196,7 +195,7 @@ def _run_baseline(
         case "allowance":
             scheduler = Allowance(FUNDS_UJ * 1_000_000 // model.core_power_mw)
         case _:
-            scheduler = FairShare()
+            scheduler = Scheduler()
     baseline = BaselineRunner(
         side,
         plan,

@@ -7,9 +7,7 @@ them all.
 
 from __future__ import annotations
 
-import ctypes
 import os
-import signal
 import socket
 import sys
 from typing import Final
@@ -17,8 +15,8 @@ from typing import Final
 import msgspec
 
 from maxwell.lab.baseline_wasm_runner import BaselineEngine, GuestLaunchSpec
+from maxwell.util.parent_death import die_with_parent
 
-_PR_SET_PDEATHSIG: Final = 1
 REQUEST_BYTES_MAX: Final = 1 << 22
 """Launch request size limit. A request for 512 guests with long paths is about 0.5 MB."""
 
@@ -36,19 +34,12 @@ class LaunchResponse(msgspec.Struct, frozen=True, kw_only=True):
     pids: tuple[int, ...]
 
 
-def set_parent_death_signal(parent: int) -> None:
-    """Asks Linux to kill this process when its parent exits; exits now if the parent is gone."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-    if os.getppid() != parent:
-        os._exit(1)
-
-
 def _run_guest(engine: BaselineEngine, order: GuestLaunchSpec, parent: int) -> None:
     """Entry point of a forked guest process. Never returns."""
     code = 1
     try:
-        set_parent_death_signal(parent)
+        if not die_with_parent(parent):
+            os._exit(code)
         os.sched_setaffinity(0, {order.core})
         engine.run(order)
         code = 0
@@ -63,7 +54,8 @@ def _run_guest(engine: BaselineEngine, order: GuestLaunchSpec, parent: int) -> N
 def main(arguments: list[str]) -> int:
     """Reads a launch request, forks the guests and waits for the control socket to close."""
     descriptor, parent = (int(argument) for argument in arguments)
-    set_parent_death_signal(parent)
+    if not die_with_parent(parent):
+        return 1
     control = socket.socket(fileno=descriptor)
     size = int.from_bytes(_read(control, 4), "big")
     order = msgspec.json.decode(_read(control, min(size, REQUEST_BYTES_MAX)), type=LaunchRequest)
