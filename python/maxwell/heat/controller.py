@@ -1,9 +1,9 @@
 """The sans-I/O thermal controller: gossip, pricing, evacuation and migration.
 
-`step(now, input)` consumes a packet, timer or reading and returns packets, timers and decisions. It
-uses no clock, socket or global random state, so the simulator, `maxwell heat node` and real nodes
-run the same code. `HeatNode` routes each event to the parts in `maxwell.heat.control`;
-`benches/heat_cost.py` measures its CPU cost.
+`on_packet`, `on_timer` and `on_reading` add packets, timers and decisions to `out`, which the
+caller must clear. They use no clock, socket or global random state, so the simulator,
+`maxwell heat node` and real nodes run the same code. `HeatNode` routes each event to the parts
+in `maxwell.heat.control`; `benches/heat_cost.py` measures its CPU cost.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from maxwell.heat.control.outbox import Outbox
 from maxwell.heat.control.power_report_audit import PowerReportAudit
 from maxwell.heat.control.target_selector import TargetSelector
 from maxwell.heat.counters import HeatCounters
-from maxwell.heat.events import Outputs, Packet, Reading, Timer, TimerKind
+from maxwell.heat.events import Outputs, Reading, TimerKind
 from maxwell.heat.gossip import GossipView
 from maxwell.heat.gossip_entry import LN_PRICE_CLOSED
 from maxwell.heat.overheat_alerts import DistressGossip
@@ -124,6 +124,7 @@ class HeatNode:
 
         # Objects that callers use directly. Their owners never replace them.
         self.out = outbox.out
+        self.packet, self.send_reservation = outbox.packet, outbox.send_reservation
         self.book = self._evacuation.book
         self.hosted, self.guard, self.admission = host.hosted, host.guard, host.admission
         self.estimate, self.law, self.machine = host.estimate, host.law, host.machine
@@ -141,16 +142,6 @@ class HeatNode:
         self.host.nodes = self._outbox.nodes = self.rumours.nodes = count
 
     # Events.
-
-    def step(self, now_ms: int, event: Packet | Timer | Reading) -> Outputs:
-        """Processes one event and returns the pending outputs, which the caller must clear."""
-        if isinstance(event, Packet):
-            self.on_packet(now_ms, event.data)
-        elif isinstance(event, Timer):
-            self.on_timer(now_ms, event.kind, event.argument)
-        else:
-            self.on_reading(now_ms, event)
-        return self.out
 
     def start(self, now_ms: int) -> Outputs:
         """Schedules the initial timers with random offsets."""
@@ -249,17 +240,6 @@ class HeatNode:
         else:
             self.counters.forged += 1
         return False
-
-    # Packets.
-
-    def packet(self, kind: Kind, payload: bytes, count: int, *, flags: int = 0) -> bytes:
-        """Prepends this node's packet header to a payload."""
-        return self._outbox.packet(kind, payload, count, flags=flags)
-
-    def send_signed(self, to: int, kind: Kind, payload: bytes) -> None:
-        """Signs and queues a packet. `kind` must be in `SIGNED_KINDS`."""
-        assert kind in SIGNED_KINDS, "packet kind is not in SIGNED_KINDS"
-        self._outbox.send(to, kind, payload)
 
     # Power and gauges.
 

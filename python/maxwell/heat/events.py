@@ -49,12 +49,6 @@ class Hosted:
         self.avoid: dict[int, int] = {}
 
 
-class Packet(NamedTuple):
-    """Input event: a decrypted and authenticated packet."""
-
-    data: bytes
-
-
 class TimerKind(IntEnum):
     """The task that a timer triggers."""
 

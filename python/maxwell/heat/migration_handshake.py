@@ -6,7 +6,6 @@ accepts or rejects it. Lost requests are retried, and duplicates are idempotent.
 
 from __future__ import annotations
 
-from math import ceil
 from typing import TYPE_CHECKING, Final
 
 from maxwell.heat.wire import DEAL, HEADER_BYTES, Kind, ReservationMessage
@@ -50,10 +49,9 @@ class HandoverProtocol:
     def _send_request(self, move: Move) -> None:
         process = self._node.hosted.get(move.process)
         if process is not None:
-            milli = max(-32_768, min(32_766, round(process.ln_value * 1_000)))
-            watts = min(ceil(process.watts), 65_535)
-            payload = DEAL.pack(move.target, move.process, watts, milli, move.deal)
-            self._node.send_signed(move.target, Kind.HANDOVER, payload)
+            self._node.send_reservation(
+                Kind.HANDOVER, move.target, move.process, process.watts, process.ln_value, move.deal
+            )
 
     def retry(self) -> None:
         """Retries unanswered requests up to `RETRIES_MAX` times. Call once per sensor reading."""
@@ -84,5 +82,4 @@ class HandoverProtocol:
             self._accepted[request_key] = None
             if len(self._accepted) > ACCEPTED_MAX:
                 del self._accepted[next(iter(self._accepted))]
-        payload = DEAL.pack(sender, deal.process, deal.watts, 0, int(taken))
-        self._node.send_signed(sender, Kind.TAKEN, payload)
+        self._node.send_reservation(Kind.TAKEN, sender, deal.process, deal.watts, 0.0, int(taken))

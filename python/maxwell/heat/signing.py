@@ -60,17 +60,13 @@ def derive_node_id(public_key: bytes) -> int:
 class Ed25519Signer:
     """Signs with an Ed25519 key (RFC 8032)."""
 
-    __slots__ = ("_key", "_node", "public_key")
+    __slots__ = ("_key", "node", "public_key")
 
     def __init__(self, seed: bytes) -> None:
         """Creates a signer from a 32-byte private key."""
         self._key = Ed25519PrivateKey.from_private_bytes(seed)
         self.public_key: bytes = self._key.public_key().public_bytes_raw()
-        self._node = derive_node_id(self.public_key)
-
-    @property
-    def node(self) -> int:
-        return self._node
+        self.node = derive_node_id(self.public_key)
 
     def sign(self, body: bytes) -> bytes:
         """Returns the deterministic 64-byte signature of `body`."""
@@ -154,16 +150,12 @@ class StandInKeys:
 class StandInSigner:
     """A simulated node's signer, backed by `StandInKeys`."""
 
-    __slots__ = ("_keys", "_node")
+    __slots__ = ("_keys", "node")
 
     def __init__(self, keys: StandInKeys, node: int) -> None:
         self._keys = keys
-        self._node = node
-
-    @property
-    def node(self) -> int:
-        return self._node
+        self.node = node
 
     def sign(self, body: bytes) -> bytes:
         """Returns the 64-byte keyed hash of `body`."""
-        return self._keys.sign_as(self._node, body)
+        return self._keys.sign_as(self.node, body)

@@ -62,6 +62,6 @@ class Outbox:
     def send_reservation(
         self, kind: Kind, to: int, process: int, watts: float, ln_price: float, deal: int
     ) -> None:
-        """Queues an OFFER, RESERVE, GRANT or REFUSE packet."""
+        """Queues a packet with a `DEAL` payload."""
         milli = max(-32_768, min(32_766, round(ln_price * 1_000)))
         self.send(to, kind, DEAL.pack(to, process, min(ceil(watts), 65_535), milli, deal))

@@ -123,7 +123,6 @@ class LiveNode:
         )
         self.events: list[str] = []
         self._stepped_ms = 0
-        self._rng = rng
         self._create_workload(rng)
 
     def _create_workload(self, rng: random.Random) -> None:
