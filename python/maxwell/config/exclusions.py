@@ -28,10 +28,10 @@ def read_exclude(table: Table, key: str) -> tuple[str, ...]:
     """Parses the `exclude` key."""
     patterns = table.texts(key)
     if problem := _size_problem(patterns):
-        table.reject(key, f"{problem}", hint=_SIZE_HINT)
+        table.reject(key, problem, hint=_SIZE_HINT)
         return ()
     for problem in filter(None, map(_syntax_problem, patterns)):
-        table.reject(key, f"{problem}", hint=_SYNTAX_HINT)
+        table.reject(key, problem, hint=_SYNTAX_HINT)
     return patterns
 
 

@@ -135,8 +135,7 @@ def _absolute_path(table: Table, key: str) -> Path:
     from pathlib import Path
 
     if not (path := table.text(key, default="")).startswith("/") or "\0" in path:
-        text = f"{key}: expected an absolute path, found {path[:80]!r}"
-        table.report_error(key, text, code="MX1006")
+        table.reject(key, f"expected an absolute path, found {path[:80]!r}")
     return Path(path)
 
 
@@ -144,8 +143,7 @@ def _absolute_paths(table: Table, key: str) -> tuple[str, ...]:
     paths = table.texts(key)
     for path in paths:
         if not path.startswith("/"):
-            text = f"{key}: expected an absolute path, found {path[:80]!r}"
-            table.report_error(key, text, code="MX1006")
+            table.reject(key, f"expected an absolute path, found {path[:80]!r}")
     return paths
 
 

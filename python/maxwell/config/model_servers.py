@@ -22,7 +22,7 @@ def read_model_servers(table: Table, key: str) -> tuple[str, ...]:
     try:
         parse_model_servers(entries)
     except ConfigError as error:
-        table.reject(key, f"{error.message}", code=error.code, hint=error.hint)
+        table.reject(key, error.message, code=error.code, hint=error.hint)
     return entries
 
 

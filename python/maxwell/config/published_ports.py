@@ -52,8 +52,7 @@ def read_publish(table: Table, key: str) -> tuple[PortMapping, ...]:
             mapping = parse_port_mapping(text)
             _check_unique(mapping, mappings)
         except ValueError as error:
-            message = f"{key}: invalid value {text[:80]!r}: {error}"
-            table.report_error(key, message, code="MX1006", hint=_HINT)
+            table.reject(key, f"invalid value {text[:80]!r}: {error}", hint=_HINT)
         else:
             mappings.append(mapping)
     fixed = next((mapping for mapping in mappings if mapping.fixed_port), None)

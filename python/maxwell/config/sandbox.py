@@ -19,8 +19,7 @@ def read_allow_hosts(table: Table, key: str) -> tuple[str, ...]:
 
     entries = table.texts(key)
     if len(entries) > ALLOW_HOSTS_MAX:
-        message = f"{key}: too many entries (maximum {ALLOW_HOSTS_MAX})"
-        table.report_error(key, message, code="MX1006")
+        table.reject(key, f"too many entries (maximum {ALLOW_HOSTS_MAX})")
     for entry in entries[:ALLOW_HOSTS_MAX]:
         try:
             parse_allowlist([entry])

@@ -35,7 +35,7 @@ def read_umask(table: Table) -> int | None:
         text, code = f"{value} is a decimal number, which means 0o{value:03o}", "MX1006"
     else:
         return value
-    table.reject("umask", f"{text}", code=code, hint=umask_hint(value))
+    table.reject("umask", text, code=code, hint=umask_hint(value))
     return None
 
 
