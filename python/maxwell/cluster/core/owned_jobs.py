@@ -36,11 +36,7 @@ from maxwell.cluster.core.actions import Abandon, Action, Amendment, Renew, Star
 from maxwell.cluster.core.assignment import as_funded
 from maxwell.cluster.core.attempts import LocalAttempt
 from maxwell.cluster.core.exit_facts import job_facts
-from maxwell.cluster.core.job_status import (
-    ended_with_saved_work,
-    exit_record_of,
-    killed_row,
-)
+from maxwell.cluster.core.job_status import ended_with_saved_work, exit_record_of, killed_row
 from maxwell.cluster.core.lost_bills import with_true_bill
 from maxwell.cluster.core.restart_recordings import for_restart
 from maxwell.cluster.core.state_schema import NO_COST, AttemptCost, JobRow

@@ -60,12 +60,7 @@ from maxwell.node.http.validation import (
 )
 from maxwell.node.http.work_directories import WorkDirectoryService
 from maxwell.node.rpc import messages
-from maxwell.node.rpc.batch_messages import (
-    GetRetrySubmission,
-    GetTasks,
-    RetrySubmission,
-    TaskPage,
-)
+from maxwell.node.rpc.batch_messages import GetRetrySubmission, GetTasks, RetrySubmission, TaskPage
 from maxwell.node.storage.uploads import InsufficientStorage, UploadError
 from maxwell.records.api import models as api
 from maxwell.records.api.daily_usage import read_daily_usage

@@ -8,9 +8,7 @@ from msgspec.structs import replace
 
 from maxwell.engine.core.process_reports import with_sandboxes
 from maxwell.engine.core.working_balance import NEEDED_CPU_MS
-from maxwell.engine.job_status import (
-    process_status,
-)
+from maxwell.engine.job_status import process_status
 from maxwell.node.rpc import messages
 from maxwell.node.storage.usage import final_usage
 from maxwell.records.api.daily_usage import Used

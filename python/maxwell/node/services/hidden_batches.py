@@ -5,9 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.batch.status import taken_over
-from maxwell.errors import (
-    NodeError,
-)
+from maxwell.errors import NodeError
 from maxwell.node.rpc import messages
 from maxwell.records.api import models as api
 

@@ -7,14 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.engine.job_status import (
-    process_status,
-)
-from maxwell.errors import (
-    ConfigError,
-    InsufficientEnergy,
-    NodeError,
-)
+from maxwell.engine.job_status import process_status
+from maxwell.errors import ConfigError, InsufficientEnergy, NodeError
 from maxwell.node.rpc import messages
 from maxwell.node.services.batches.queries import finished_error
 from maxwell.node.services.job_limits import allow

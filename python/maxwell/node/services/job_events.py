@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.engine.job_status import (
-    process_status,
-)
+from maxwell.engine.job_status import process_status
 from maxwell.node.rpc import messages
 from maxwell.records.api import models as api
 

@@ -10,9 +10,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from maxwell.engine.job_status import (
-    exited_process,
-)
+from maxwell.engine.job_status import exited_process
 from maxwell.node.storage.checkpoints import apply_continuation
 from maxwell.node.storage.usage import usage_account
 

@@ -15,13 +15,7 @@ from maxwell.engine.job_status import (
     format_bill,
     process_status,
 )
-from maxwell.errors import (
-    CHOICES_MAX,
-    ConfigError,
-    NodeError,
-    choices_hint,
-    near_miss,
-)
+from maxwell.errors import CHOICES_MAX, ConfigError, NodeError, choices_hint, near_miss
 from maxwell.node.rpc import batch_messages, messages
 from maxwell.records.api.abridged_text import listed_bytes_max
 from maxwell.records.model_bill import total

@@ -11,9 +11,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from maxwell.engine.core.exit_facts import decision_for, exit_facts
-from maxwell.engine.job_status import (
-    process_status,
-)
+from maxwell.engine.job_status import process_status
 from maxwell.records.attempts import BACKOFF_NS_MAX, BACKOFF_NS_MIN, BACKOFF_RESET_NS
 
 if TYPE_CHECKING:

@@ -11,12 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.engine.job_status import (
-    process_status,
-)
-from maxwell.errors import (
-    MaxwellError,
-)
+from maxwell.engine.job_status import process_status
+from maxwell.errors import MaxwellError
 from maxwell.node.rpc import batch_messages, ledger_messages, messages, reward_messages
 from maxwell.node.services.accounts import credit_supply
 from maxwell.node.services.metrics import dollar_limits

@@ -4,16 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.engine.job_status import (
-    process_status,
-)
+from maxwell.engine.job_status import process_status
 from maxwell.node.rpc import messages
 
 if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
-    from maxwell.errors import (
-        MaxwellError,
-    )
+    from maxwell.errors import MaxwellError
     from maxwell.node.rpc.channel import RpcChannel
     from maxwell.node.services.storage_status import StorageStatus
 

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from maxwell.errors import (
-    NodeError,
-)
+from maxwell.errors import NodeError
 
 
 @dataclass(slots=True)

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.errors import (
-    MaxwellError,
-    NodeError,
-)
+from maxwell.errors import MaxwellError, NodeError
 from maxwell.node.storage.disk_reserve import DISK_FULL
 
 if TYPE_CHECKING:

@@ -14,12 +14,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import NodeError
-from maxwell.market.redo_records import (
-    FILE_BYTES,
-    RedoRecord,
-    decode_records,
-    encode_record,
-)
+from maxwell.market.redo_records import FILE_BYTES, RedoRecord, decode_records, encode_record
 from maxwell.records.api.state_dir import REDO_FILE
 from maxwell.util.durability import sync_path
 
