@@ -23,30 +23,6 @@ if TYPE_CHECKING:
     from maxwell.node.storage.state import PersistentState
 
 
-class RestartTracker:
-    """Tracks restart backoff for each process."""
-
-    def __init__(self) -> None:
-        self._backoffs_ns: dict[int, int] = {}
-        """The delay before each process's latest restart, by process number."""
-
-    def forget(self, entry: ProcessEntry) -> None:
-        """Drops the backoff of a process that will not restart."""
-        self._backoffs_ns.pop(entry.number, None)
-
-    def backoff_ns(self, entry: ProcessEntry) -> int:
-        """Returns the delay before restarting an exited process."""
-        last_ns = self._backoffs_ns.pop(entry.number, 0)
-        began_ns = max(entry.registered_ns, entry.config.start_after_ns)
-        if entry.ended_ns - began_ns >= BACKOFF_RESET_NS:
-            last_ns = 0
-        return min(max(BACKOFF_NS_MIN, 2 * last_ns), BACKOFF_NS_MAX)
-
-    def record_attempt(self, entry: ProcessEntry, delay_ns: int) -> None:
-        """Records the delay before a restart, from which the next delay is computed."""
-        self._backoffs_ns[entry.number] = delay_ns
-
-
 class JobRestarts:
     """Starts the next attempt of a job, or leaves it to the next boot."""
 
@@ -61,19 +37,20 @@ class JobRestarts:
         self._persistent = persistent
         self._batches = batches
         self._events = events
-        self._tracker = RestartTracker()
+        self._backoffs_ns: dict[int, int] = {}
+        """The delay before each process's latest restart, by process number."""
 
     def schedule(self, entry: ProcessEntry) -> bool:
         """Schedules a restart if the restart policy requires one; returns whether it did."""
+        last_ns = self._backoffs_ns.pop(entry.number, 0)
         if decision_for(entry) != "restart":
-            self._tracker.forget(entry)
             return False
-        delay_ns = self._tracker.backoff_ns(entry)
+        delay_ns = _backoff_ns(entry, last_ns)
         due_ns = self._engine.clock.elapsed_ns + delay_ns
         config = replace(entry.config, start_after_ns=due_ns)
         job = replace(_next_attempt(entry), registered_s=self._engine.clock.source.wall_s())
         restarted = self._engine.add(config, entry.admitted, job)
-        self._tracker.record_attempt(restarted, delay_ns)
+        self._backoffs_ns[restarted.number] = delay_ns
         self._engine.economy.rewards.hand_over(entry.pid, restarted.pid, entry.config.rewards)
         self._persistent.delete_process(entry)
         self._persistent.save_process(restarted, now_ns=self._engine.clock.elapsed_ns)
@@ -91,6 +68,14 @@ class JobRestarts:
             self._persistent.save_successor(entry, _next_attempt(entry), now_ns=now_ns)
         else:
             self._persistent.save_process(entry, now_ns=now_ns)
+
+
+def _backoff_ns(entry: ProcessEntry, last_ns: int) -> int:
+    """Returns the delay before restarting an exited process, given the previous delay."""
+    began_ns = max(entry.registered_ns, entry.config.start_after_ns)
+    if entry.ended_ns - began_ns >= BACKOFF_RESET_NS:
+        last_ns = 0
+    return min(max(BACKOFF_NS_MIN, 2 * last_ns), BACKOFF_NS_MAX)
 
 
 def _next_attempt(entry: ProcessEntry) -> Job:
