@@ -7,6 +7,11 @@
 A model is a float or quantised ONNX file that uses only supported operators. It is converted to
 exact integer arithmetic, and the proof covers that integer model. `TransformerModel` does the
 same for language models and text encoders. Exports are imported lazily.
+
+A refresh keeps a model's digest, because a new one would have to reach every verifier, and would
+let an inference be paid for again. Without link proofs, the prover could change the weights.
+Sponsors audit whole replies rather than sampled layers, because one forged layer is enough to
+choose the output.
 """
 
 from __future__ import annotations

@@ -1,1 +1,5 @@
-"""The drives of a VM: its writable disk, and the image of the directories that it received."""
+"""The drives of a VM: its writable disk, and the image of the directories that it received.
+
+The image and the directories are read-only, and the guest writes to overlays on its disk. The host
+never parses that disk, because a guest could attack the parser; `files` receives the changes.
+"""

@@ -4,4 +4,7 @@ Processes share the image store through files and `flock`, so any of them may be
 records how to get an image again, `usage` marks those in use, and `cache` evicts the others or
 waits. A job obtains its image from `pulls`, and so does a build. A wait calls
 its `progress` callback repeatedly, which raises once the job has ended.
+
+Images are not built with mmdebstrap, which without root skips maintainer scripts or needs
+subordinate user IDs.
 """
