@@ -104,7 +104,7 @@ fn config(options: EngineOptions<'_>) -> Config {
         .wasm_function_references(false)
         .wasm_exceptions(true)
         // Allow atomic operators on unshared memories, because real compilers emit them. Shared
-        // memories stay disabled (docs/design/wasm-runtime.md).
+        // memories stay disabled (docs/guides/wasm-guests.md).
         .wasm_threads(true)
         .shared_memory(false)
         .collector(Collector::DeferredReferenceCounting)

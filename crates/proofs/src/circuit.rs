@@ -3,7 +3,7 @@
 //! A circuit lists committed witness tensors, lookups of their cells in public tables, and
 //! polynomial expressions that must be zero. Prover and verifier both build it from public data.
 //! The protocol reduces every lookup and constraint to linear claims on the witness and the
-//! weights, and those to one evaluation of each. See docs/design/transformer-proofs.md.
+//! weights, and those to one evaluation of each. See docs/design/proofs.md.
 
 pub(crate) mod expression;
 pub(crate) mod linear_form;

@@ -1,7 +1,7 @@
 //! Integer transformers (`maxwell-model/2`): an inference engine, and proofs of its results.
 //!
 //! docs/reference/transformer-model.md defines the arithmetic, and
-//! docs/design/transformer-proofs.md explains the constraints.
+//! python/maxwell/proofs/transformers/__init__.py explains the constraints.
 //!
 //! Each proof encodes the weights again. Storing the codewords would be faster, but takes 32 bytes
 //! per weight, or 4 GB for GPT-2.

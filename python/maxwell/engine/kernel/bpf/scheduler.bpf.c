@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: MIT OR GPL-2.0-only */
-/* Maxwell's sched_ext scheduler; see docs/design/kernel-scheduler.md.
+/* Maxwell's sched_ext scheduler; see ../__init__.py.
  *
  * Linux calls every operation except `select_cpu` with the run queue of the task's CPU locked,
  * so each CPU's auction needs no lock of its own. Moving a task from another CPU drops that lock
