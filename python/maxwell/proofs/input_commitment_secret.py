@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, cast
 
 from maxwell.errors import ProofError
-from maxwell.proofs.optional_imports import import_optional
+from maxwell.proofs import canonical_cbor
 from maxwell.util.user_file_io import read_file, write_file
 
 FORMAT: Final = "maxwell-input-opening/1"
@@ -80,9 +80,7 @@ class InputOpening:
     def encode(self) -> bytes:
         """Returns the canonical encoding, which contains the seed and must be kept secret."""
         values = {item.name: getattr(self, item.name) for item in fields(self)}
-        data = import_optional("cbor2").dumps(values | {"format": FORMAT}, canonical=True)
-        assert isinstance(data, bytes)
-        return data
+        return canonical_cbor.dumps(values | {"format": FORMAT})
 
 
 def _decode(data: bytes) -> InputOpening | None:
@@ -90,11 +88,8 @@ def _decode(data: bytes) -> InputOpening | None:
     if len(data) > FILE_BYTES_MAX:
         return None
     try:
-        decoded: object = import_optional("cbor2").loads(data)
-    except ProofError:
-        raise
-    # The decoder raises many exception types; report all as invalid input, not internal errors.
-    except Exception:
+        decoded = canonical_cbor.loads(data)
+    except ValueError:
         return None
     if not isinstance(decoded, dict):
         return None

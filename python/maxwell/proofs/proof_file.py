@@ -11,8 +11,8 @@ import re
 from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.errors import ProofError
+from maxwell.proofs import canonical_cbor
 from maxwell.proofs.input_commitment_secret import COMMITMENT_BYTES
-from maxwell.proofs.optional_imports import import_optional
 from maxwell.util.user_file_io import read_file, write_file
 
 if TYPE_CHECKING:
@@ -97,11 +97,8 @@ def decode(data: bytes, path: Path | None = None) -> tuple[str, dict[str, object
         hint = "the gateway returns proofs in base64; decode the file with `base64 --decode`"
         raise malformed(path, "expected CBOR, found base64 text", hint)
     try:
-        decoded: object = import_optional("cbor2").loads(data)
-    except ProofError:
-        raise
-    # The decoder raises many exception types; report all as invalid input, not internal errors.
-    except Exception as error:
+        decoded = canonical_cbor.loads(data)
+    except ValueError as error:
         raise malformed(path, "invalid or truncated CBOR") from error
     if not isinstance(decoded, dict):
         raise malformed(path, "expected a CBOR map")
@@ -151,9 +148,7 @@ def read_bytes(path: Path) -> bytes:
 
 
 def _dumps(values: Mapping[str, object], file_format: str) -> bytes:
-    data = import_optional("cbor2").dumps({**values, "format": file_format}, canonical=True)
-    assert isinstance(data, bytes)
-    return data
+    return canonical_cbor.dumps({**values, "format": file_format})
 
 
 def malformed(path: Path | None, reason: str, hint: str | None = None) -> ProofError:

@@ -20,6 +20,7 @@ from dataclasses import dataclass, fields
 from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.errors import ProofError
+from maxwell.proofs import canonical_cbor
 from maxwell.proofs.model import BATCH_MAX
 from maxwell.proofs.optional_imports import import_optional
 from maxwell.proofs.verification_tiers import Tier
@@ -371,22 +372,18 @@ def encode(record: MeterStatement | Claim | SignedClaim) -> bytes:
     """Encodes a record as a canonical CBOR map keyed by field name."""
     values = {item.name: getattr(record, item.name) for item in fields(record)}
     _check_fields(type(record), values)
-    data = import_optional("cbor2").dumps(values, canonical=True)
-    assert isinstance(data, bytes)
-    return data
+    return canonical_cbor.dumps(values)
 
 
 def _decode[Record](kind: type[Record], data: bytes) -> Record:
     """Parses a CBOR record, rejecting non-canonical encodings."""
-    cbor2 = import_optional("cbor2")
     if len(data) > CLAIM_BYTES_MAX:
         raise ProofError(
             f"claim is too large: {len(data):,} bytes (maximum {CLAIM_BYTES_MAX:,})", code="MX1711"
         )
     try:
-        values: object = cbor2.loads(data)
-    # The decoder raises many exception types; report all as invalid input, not internal errors.
-    except Exception as error:
+        values = canonical_cbor.loads(data)
+    except ValueError as error:
         raise ProofError(f"claim is not valid CBOR: {error}", code="MX1711") from error
     if not isinstance(values, dict):
         raise ProofError("claim is not a CBOR map", code="MX1711")

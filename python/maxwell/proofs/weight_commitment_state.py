@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.errors import ProofError
-from maxwell.proofs import native_backend
+from maxwell.proofs import canonical_cbor, native_backend
 from maxwell.proofs.openings import (
     TOTAL_DEFAULT,
     TOTAL_MAX,
@@ -27,7 +27,6 @@ from maxwell.proofs.openings import (
     MemoryOpenings,
     refresh_reserve,
 )
-from maxwell.proofs.optional_imports import import_optional
 from maxwell.util.durability import sync_path
 
 if TYPE_CHECKING:
@@ -171,9 +170,7 @@ def encode_lineage(lineage: Lineage) -> bytes:
     """Encodes a model's commitment history as canonical CBOR, or as empty bytes if it has none."""
     if not lineage:
         return b""
-    data = import_optional("cbor2").dumps([list(entry) for entry in lineage], canonical=True)
-    assert isinstance(data, bytes)
-    return data
+    return canonical_cbor.dumps([list(entry) for entry in lineage])
 
 
 def decode_lineage(data: bytes) -> Lineage:
@@ -191,9 +188,8 @@ def decode_lineage(data: bytes) -> Lineage:
         )
     malformed = ProofError("the proof's commitment history is malformed", code="MX1706")
     try:
-        decoded: object = import_optional("cbor2").loads(data)
-    # The decoder raises many exception types; report all as invalid input, not internal errors.
-    except Exception as error:
+        decoded = canonical_cbor.loads(data)
+    except ValueError as error:
         raise malformed from error
     if not isinstance(decoded, list) or not 1 <= len(cast("list[object]", decoded)) <= LINEAGE_MAX:
         raise malformed
