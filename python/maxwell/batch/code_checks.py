@@ -19,17 +19,22 @@ if TYPE_CHECKING:
 class CodeChange:
     """The difference between a batch's `tracked` code and what is `found` now.
 
-    Either is None if it is unknown, as for a batch of a release up to 0.6.0.
+    Either is None if it is unknown, as for a batch of a release up to 0.6.0. `variables` are the
+    names of those with a new value, which may select another model and so count as a new agent.
     """
 
-    def __init__(self, tracked: TrackedCode | None, found: FoundCode | None) -> None:
+    def __init__(
+        self, tracked: TrackedCode | None, found: FoundCode | None, variables: tuple[str, ...] = ()
+    ) -> None:
         self._tracked = tracked
         self._found = found
+        self._variables = variables
         self._agent: Code | None = None
         self._judge: Code | None = None
         self._lost_judge = ""
         if tracked is not None and found is not None:
-            self._agent = _if_changed(found.agent.without(tracked.work), tracked.agent)
+            agent = found.agent.without(tracked.work)
+            self._agent = agent if variables else _if_changed(agent, tracked.agent)
             if found.judge is not None:
                 self._judge = _if_changed(found.judge.without(tracked.work), tracked.judge)
             self._lost_judge = _lost_script(self._judge, tracked.judge)
@@ -62,7 +67,7 @@ class CodeChange:
             code = code.with_judge(self._judge, replaces_verdicts=scored > 0)
         if self._agent is None or not runs_command:
             return code
-        changed = self._agent.changed_files(code.agent) + self._agent.changed_variables(code.agent)
+        changed = [*self._agent.changed_files(code.agent), *self._variables]
         affected = self._affected(results(), vary, changed)
         if not allows_new_agent and any(map(has_verdict, affected)):
             raise ConfigError(
@@ -73,7 +78,7 @@ class CodeChange:
                 "--allow-new-agent, and the score shows both versions",
             )
         has_answers = any(map(has_answer, self._affected(results(), vary, changed)))
-        return code.with_agent(self._agent, scored_before=scored, has_answers=has_answers)
+        return code.with_agent(self._agent, self._variables, scored, has_answers=has_answers)
 
     def _affected(
         self, results: Iterable[tuple[int, TaskResult]], vary: Vary, changed: list[str]

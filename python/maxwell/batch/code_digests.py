@@ -17,7 +17,6 @@ from msgspec.structs import replace
 
 from maxwell.batch.core.template import step_values
 from maxwell.batch.core.versions import Code, FoundCode
-from maxwell.batch.submission import without_secrets
 from maxwell.config.tasks import TaskTemplate
 from maxwell.config.variants import variants
 from maxwell.records.function_command import function_of
@@ -42,7 +41,6 @@ def found_code(config: ProcessConfig, tasks: TaskTemplate | None) -> FoundCode |
     agent, variant_files = _code(config.command, config.command, config, tasks)
     judge = None
     if config.judge:
-        agent = replace(agent, variables=_settings(config))
         as_judge = replace(config, project_folder=config.judge_folder)
         judge, _ = _code(config.judge, ["sh", "-c", config.judge], as_judge, tasks)
     return FoundCode(agent=agent, judge=judge, variant_files=variant_files)
@@ -54,12 +52,6 @@ def file_digest(path: str) -> str:
         if stat.S_ISREG(os.fstat(file.fileno()).st_mode):
             return hashlib.file_digest(file, "sha256").hexdigest()
     return ""
-
-
-def _settings(config: JobRequest) -> dict[str, str]:
-    """Omits secrets and a provider's address, which may change while the agent stays the same."""
-    settings = without_secrets(dict(config.env)).items()
-    return {name: hashlib.sha256(os.fsencode(text)).hexdigest() for name, text in settings if text}
 
 
 def _code(

@@ -326,14 +326,27 @@ def test_changed_variable_makes_another_agent(project):
     project.start("--tasks-max", "1", *settings, *JUDGE, *agent)
     Path("settings.env").write_text("MODEL=42\nSEARCH_KEY=second\nADDED=1\n")
     assert project.again("resume", "--tasks-max", "2", *settings).code == 0
-    Path("settings.env").write_text("MODEL=7\nSEARCH_KEY=second\n")
+    for change in ("ADDED=2", "MODEL=", "MODEL=7"):
+        Path("settings.env").write_text(change)
 
-    refused = project.again("resume", *settings)
+        refused = project.again("resume", *settings)
 
-    assert (refused.code, "since its first verdict (MODEL)" in refused.err) == (2, True)
+        name = change.partition("=")[0]
+        assert (refused.code, f"since its first verdict ({name})" in refused.err) == (2, True)
     allowed = project.again("resume", "--allow-new-agent", *settings)
-    assert "the agent has 2 versions" in allowed.err
+    assert "with another MODEL after 2 verdicts" in allowed.err
     assert project.scores() == ["solved"] * 2 + ["unsolved"] * 2
+
+
+def test_variable_of_a_new_judge_does_not_change_the_agent(project):
+    judge = ("--judge", 'grep -qx "$WANTED"')
+    project.start("--env", "WANTED=42", *judge, "--", "echo", "42")
+    assert project.again("resume", "--env", "WANTED=7", *judge).code == 0
+    assert project.scores() == ["unsolved"] * 4
+
+    retried = project.again("retry")
+
+    assert (retried.code, "versions" in retried.err) == (0, False), retried.err
 
 
 @pytest.mark.parametrize("source", [("--env-file", "tools.env"), ("--env", "SEARCH_KEY"), ()])

@@ -30,13 +30,11 @@ class Code(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     Attributes:
         command_sha256: identifies its command line.
         function_sha256: that of the function that it runs, if any.
-        variables: the SHA-256 of each setting of a judged agent, which may select its model.
     """
 
     command_sha256: str = ""
     function_sha256: str = ""
     files: Digests = {}
-    variables: dict[str, str] = {}
     git_commit: str = ""
 
     def without(self, paths: Collection[str]) -> Code:
@@ -46,15 +44,8 @@ class Code(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         paths = {**self.files, **earlier.files}
         return [path for path in paths if self.files.get(path) != earlier.files.get(path)]
 
-    def changed_variables(self, earlier: Code) -> list[str]:
-        """Omits new ones, which usually repair a command that could not run without them."""
-        return [
-            name for name, one in earlier.variables.items() if self.variables.get(name, one) != one
-        ]
-
     def differs_from(self, earlier: Code) -> bool:
-        is_edited = (self.command_sha256, self.files) != (earlier.command_sha256, earlier.files)
-        return is_edited or bool(self.changed_variables(earlier))
+        return (self.command_sha256, self.files) != (earlier.command_sha256, earlier.files)
 
     def version(self) -> CodeVersion:
         if not self.files:
@@ -104,7 +95,9 @@ class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
         versions = BatchCode(agents=agents, judges=judges)
         return cls(agent=found.agent, judge=found.judge, versions=versions)
 
-    def with_agent(self, agent: Code, *, scored_before: int, has_answers: bool) -> TrackedCode:
+    def with_agent(
+        self, agent: Code, variables: tuple[str, ...], scored_before: int, *, has_answers: bool
+    ) -> TrackedCode:
         """Adopts another agent. Unless the last one `has_answers`, it leaves no trace."""
         earlier = self.versions.agents
         version = replace(agent.version(), scored_before=scored_before)
@@ -112,6 +105,8 @@ class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
             last = max(n for n, one in enumerate(earlier) if not one.is_unplanned)
             version = replace(version, scored_before=earlier[last].scored_before)
             earlier = earlier[:last]
+        elif variables:
+            version = replace(version, changed_env=variables)
         elif earlier[-1].is_unplanned and earlier[-1].sha256 == version.sha256:
             return replace(self, agent=agent)
         versions = replace(self.versions, agents=(*earlier, version))
@@ -135,7 +130,9 @@ class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
         code = replace(self, work=self.work.union(paths))
         if (agent := self.agent.without(code.work)) != self.agent:
             *earlier, last = self.versions.agents
-            version = replace(agent.version(), scored_before=last.scored_before)
+            version = replace(
+                agent.version(), scored_before=last.scored_before, changed_env=last.changed_env
+            )
             agents = self.versions.agents if last.is_unplanned else (*earlier, version)
             code = replace(code, agent=agent, versions=replace(self.versions, agents=agents))
         if self.judge is not None and (judge := self.judge.without(code.work)) != self.judge:

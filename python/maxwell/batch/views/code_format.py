@@ -52,7 +52,9 @@ def _arrival(version: CodeVersion) -> str:
     verdicts = format_count(version.scored_before, "verdict")
     if version.is_unplanned:
         return f"from an edit after {verdicts}, which running attempts may have seen"
-    return f"after {verdicts}" if version.scored_before else ""
+    names = escaped(", ".join(version.changed_env))
+    parts = [names and f"with another {names}", version.scored_before and f"after {verdicts}"]
+    return " ".join(part for part in parts if part)
 
 
 def _version_text(version: CodeVersion) -> str:

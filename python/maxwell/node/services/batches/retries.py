@@ -133,11 +133,12 @@ class RetryChecks:
         """
         batch, record = self._find(config, request)
         assert record.cursor is not None, "BUG: the batch has not finished"
+        change = CodeChange(record.code, request.found_code, request.changed_env)
         wanted = RunRequest(
             command="resume" if request.is_resume else "retry",
             has_new_judge=request.has_new_judge,
             has_changed_judge=request.has_changed_judge,
-            has_changed_agent=CodeChange(record.code, request.found_code).has_new_agent,
+            has_changed_agent=change.has_new_agent,
             chosen=self._chosen(config.name, record, request.task_ids),
             tasks_max=request.tasks_max,
             pick=cast('Goal | Literal["none"] | None', request.pick),
@@ -173,7 +174,7 @@ class RetryChecks:
         """Returns the code of a planned run, or raises as `CodeChange.adopted` does."""
         record = self._tasks.record(request.processes[0].name)
         assert record is not None, "BUG: the run was not planned"
-        return CodeChange(record.code, request.found_code).adopted(
+        return CodeChange(record.code, request.found_code, request.changed_env).adopted(
             next_run.kept_results,
             record.tasks.vary if record.tasks else {},
             runs_command=next_run.may_run_command,
