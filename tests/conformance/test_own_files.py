@@ -234,7 +234,14 @@ def test_judge_that_reads_the_list_is_refused():
 
 
 LOADS_SETTINGS = "import os, dotenv\ndotenv.load_dotenv()\n"
-SETTINGS = "ANSWER=42\nDATABASE_PASSWORD=hunter2\nOPENAI_API_KEY=sk-fake\n"
+SETTINGS = """\
+PRIVATE_KEY="-----BEGIN KEY-----
+q8Fake9w==
+-----END KEY-----"
+ANSWER=42
+DATABASE_PASSWORD=hunter2
+OPENAI_API_KEY=sk-fake
+"""
 
 
 @needs_sandbox
