@@ -166,6 +166,22 @@ def test_task_that_leaves_something_open_does_not_free_the_libraries(project, na
     assert {(project.directory / task).read_text() for task in TASKS} == {"saved"}
 
 
+def test_finalizer_does_not_wait_for_a_daemon_thread(project):
+    project.install("lib.py")
+    source = """
+        import lib, signal, threading
+        class Worker:
+            def __del__(self):
+                try: self.thread.join()
+                except RuntimeError: pass
+        worker = Worker()
+        worker.thread = threading.Thread(target=signal.pause, daemon=True)
+        worker.thread.start()
+    """
+    project.write("agent.py", source)
+    assert {result.code for result in project.run()} == {0}
+
+
 def test_unclosed_files_are_complete(project):
     project.install("lib.py")
     source = """

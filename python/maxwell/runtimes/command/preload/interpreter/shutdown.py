@@ -58,8 +58,11 @@ def shut_down(code: int, *, has_shared_finalizers: bool) -> NoReturn:
     atexit._run_exitfuncs()  # pyright: ignore[reportPrivateUsage]
     needs_teardown = has_shared_finalizers
     if not needs_teardown and _has_unfinished_work():
-        _free_own_modules()
-        needs_teardown = _has_unfinished_work()
+        # A finalizer may wait for a daemon thread, which only the full shutdown would end.
+        is_alone = len(sys._current_frames()) == 1  # pyright: ignore[reportPrivateUsage]
+        if is_alone:
+            _free_own_modules()
+        needs_teardown = not is_alone or _has_unfinished_work()
     if needs_teardown or not _flush_streams():
         gc.unfreeze()
         sys.exit(code)
