@@ -7,4 +7,6 @@ include it (`engine.core.owned_sandboxes`).
 
 `template_store` keeps a template in the image cache until its sandbox starts, `recipes` records
 its build, and `build_clients` detects a client whose own sandboxes block its build.
+
+A job's sandbox has its own model key, and also accepts those of the job and its judge.
 """
