@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -42,8 +43,9 @@ def checkout(tmp_path: Path) -> Path:
     """A clean directory with the virtualenv and the examples."""
     if not (REPOSITORY / ".venv/bin/maxwell").exists():
         pytest.skip("no .venv in this checkout")
-    for name in (".venv", "examples"):
-        (tmp_path / name).symlink_to(REPOSITORY / name)
+    (tmp_path / ".venv").symlink_to(REPOSITORY / ".venv")
+    # A sandbox shows no code that a link takes out of the project.
+    shutil.copytree(REPOSITORY / "examples", tmp_path / "examples")
     return tmp_path
 
 

@@ -28,7 +28,7 @@ def headline_figures() -> Iterator[str]:
     """Yields the table's lines."""
     yield "| Case | Maxwell | Best baseline measured | Models |"
     yield "|---|---|---|---|"
-    rows = (_main_job(), _verdicts(), _pick(), *_escalations(), _local_models(), *_discounts())
+    rows = (_main_job(), _verdicts(), _pick(), _escalation(), _local_models(), _discount())
     for row in rows:
         evidence = f"[{row.evidence}](docs/measurements.md#{row.section})"
         yield f"| {row.case} | {row.maxwell} | {row.baseline} | {evidence} |"
@@ -76,20 +76,20 @@ def _pick() -> _Row:
     )
 
 
-def _escalations() -> Iterator[_Row]:
-    for name, label, _ in REPLAYS:
-        runs = runs_within_budget(name)
-        escalation = runs.pop("escalate")
-        best = max(runs.values(), key=_value)
-        policy = "all models in turn, task by task" if best.model is None else f"{best.model} alone"
-        yield _Row(
-            f"`--escalate` on {label}",
-            f"{_value(escalation):.0f} % solved for {spent_usd(escalation):.0f} USD"
-            + _missed(escalation.ok),
-            f"{_value(best):.0f} % for {spent_usd(best):.0f} USD with {policy}",
-            "replayed",
-            "escalation",
-        )
+def _escalation() -> _Row:
+    name, label, _ = REPLAYS[0]
+    runs = runs_within_budget(name)
+    escalation = runs.pop("escalate")
+    best = max(runs.values(), key=_value)
+    policy = "all models in turn, task by task" if best.model is None else f"{best.model} alone"
+    return _Row(
+        f"`--escalate` on {label}",
+        f"{_value(escalation):.0f} % solved for {spent_usd(escalation):.0f} USD"
+        + _missed(escalation.ok),
+        f"{_value(best):.0f} % for {spent_usd(best):.0f} USD with {policy}",
+        "replayed",
+        "escalation",
+    )
 
 
 def _local_models() -> _Row:
@@ -107,21 +107,13 @@ def _local_models() -> _Row:
     )
 
 
-def _discounts() -> Iterator[_Row]:
+def _discount() -> _Row:
     cache = _measurement("discounts", "unmarked")
     marked = _measurement("discounts", "marked")
-    flex = _measurement("discounts", "refusals")
-    yield _Row(
+    return _Row(
         "`--discount cache` with Claude",
         f"{_percent(_value(cache))} of the invoice, or {_percent(_value(marked))} if the agent "
         "already caches" + _missed(cache.ok and marked.ok),
-        "The same calls without it",
-        "mocked",
-        "discounts",
-    )
-    yield _Row(
-        "`--discount flex` with gpt-5",
-        f"{_percent(_value(flex))} of the invoice" + _missed(flex.ok),
         "The same calls without it",
         "mocked",
         "discounts",
