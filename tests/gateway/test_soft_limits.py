@@ -9,7 +9,6 @@ import pytest
 from maxwell.gateway.engine.call_state import Call
 from maxwell.gateway.engine.funds.budget import Purse, Reservation
 from maxwell.gateway.engine.funds.budget_hooks import PurseOwner
-from maxwell.gateway.engine.funds.soft_costs import unconfirmed_cost
 from maxwell.gateway.shared.billing_ipc import Forecast, Reserve
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import CallRecord, total
@@ -78,7 +77,7 @@ def test_lost_call_costs_more_the_longer_it_ran(duration_s, cost):
     record, forecast = CallRecord(provider="openai", model=MINI), Forecast(100, 1_000_000, 8_000)
     call = Call(Reserve(1, 0, NOTHING, NOTHING, record, forecast=forecast))
     call.funds, call.granted_ns = Reservation(Amount(5, 300)), 0
-    assert unconfirmed_cost(call, duration_s * NS_PER_S) == Amount(5, cost)
+    assert call.unconfirmed_cost(duration_s * NS_PER_S) == Amount(5, cost)
 
 
 def test_energy_stays_hard(start, provider):

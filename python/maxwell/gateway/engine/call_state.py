@@ -9,6 +9,10 @@ from __future__ import annotations
 from enum import IntEnum, auto
 from typing import TYPE_CHECKING, Final
 
+from maxwell.gateway.shared.billing_ipc import TOKENS_PER_S
+from maxwell.records.energy_cost_pair import Amount
+from maxwell.units import NS_PER_S
+
 if TYPE_CHECKING:
     from maxwell.gateway.engine.funds.budget import Purse, Reservation
     from maxwell.gateway.engine.funds.call_approvals import Approval
@@ -93,6 +97,18 @@ class Call:
     def waited_ns(self, now_ns: int) -> int:
         """Returns the time since the call was first considered."""
         return 0 if self.ticket is None else now_ns - self.considered_ns
+
+    def unconfirmed_cost(self, now_ns: int) -> Amount:
+        """Returns the charge for a call that its worker will never settle.
+
+        That is its reservation. A soft one is no bound, so the call's duration may raise it.
+        """
+        reserved, forecast = self.funds.amount, self.request.forecast
+        if forecast is None:
+            return reserved
+        tokens = (now_ns - self.granted_ns) * TOKENS_PER_S // NS_PER_S
+        cost_microusd = max(reserved.cost_microusd, forecast.cost_microusd(tokens))
+        return Amount(reserved.energy_uj, cost_microusd)
 
     def use_up_patience(self) -> None:
         """Notes a wait for the sake of better batches. A rate limit must not add a second one."""

@@ -29,7 +29,6 @@ from maxwell.gateway.engine.funds.call_admission import CallAdmission, Decision
 from maxwell.gateway.engine.funds.call_approvals import Approval
 from maxwell.gateway.engine.funds.call_totals import available
 from maxwell.gateway.engine.funds.concurrent_shares import fits
-from maxwell.gateway.engine.funds.soft_costs import conversation_excess, unconfirmed_cost
 from maxwell.gateway.engine.scheduling.job_calls import JobCalls
 from maxwell.gateway.engine.stream_cancellation import cancelling_providers
 from maxwell.gateway.engine.unanswered_call import UnansweredCall
@@ -460,7 +459,7 @@ class Gateway:
         if self.calls.in_flight:
             self._owner.on_transcript(None)
         for call in list(self.calls.in_flight.values()):
-            used = unconfirmed_cost(call, self.process.clock.monotonic_ns())
+            used = call.unconfirmed_cost(self.process.clock.monotonic_ns())
             record = msgspec.structs.replace(
                 call.request.call, used=used, counted=False, failed=True, error=error
             )
@@ -521,7 +520,7 @@ class Gateway:
         excess = max(
             call.purse.cost.excess,
             self._owner.excess_microusd(record),
-            conversation_excess(self.conversations, record, self._conversation_spend_max_microusd),
+            self.conversations.excess_microusd(record, self._conversation_spend_max_microusd),
         )
         return min(excess, record.used.cost_microusd)
 

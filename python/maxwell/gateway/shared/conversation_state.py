@@ -83,3 +83,10 @@ class SavedConversations:
             state = self.states.get(name or number) or ConversationState(number, name)
             state.spent_microusd += call.used.cost_microusd
             self.save(state)
+
+    def excess_microusd(self, call: CallRecord, limit: int | None) -> int:
+        """Returns by how much a settled call's conversation has exceeded a soft limit."""
+        if limit is None:
+            return 0
+        state = self.states.get(call.conversation_name or call.conversation)
+        return 0 if state is None else max(0, state.spent_microusd - limit)

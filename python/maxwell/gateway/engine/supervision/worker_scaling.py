@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.shared.billing_ipc import Load
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+
+    from maxwell.gateway.engine.supervision.worker_handle import WorkerHandle
 
 WORKERS_MAX: Final = 16
 """The engine's one thread could not reserve funds for more."""
@@ -58,11 +60,6 @@ class WorkerLoad:
         return self.busy_reports >= _BUSY_REPORTS and self.at(now) is self.latest
 
 
-class _Worker(Protocol):
-    @property
-    def load(self) -> WorkerLoad: ...
-
-
 class WorkerScaling:
     """Spreads new jobs over the workers, adds one when all are full, and retires spare ones."""
 
@@ -71,17 +68,17 @@ class WorkerScaling:
         self._next_start_at = 0.0
         self._spare_since: float | None = None
 
-    def needs_worker(self, workers: Sequence[_Worker], now: float) -> bool:
+    def needs_worker(self, workers: Sequence[WorkerHandle], now: float) -> bool:
         """Returns whether to start a worker for a new job."""
         if len(workers) >= self.workers_max or now < self._next_start_at:
             return False
         return all(w.load.is_saturated(now) or w.load.job_count >= JOBS_PER_WORKER for w in workers)
 
-    def place[W: _Worker](self, workers: Sequence[W], now: float) -> W:
+    def place(self, workers: Sequence[WorkerHandle], now: float) -> WorkerHandle:
         """Returns the worker for a job: the one with the fewest jobs, unless it is saturated."""
         return min(workers, key=lambda w: (w.load.is_saturated(now), w.load.job_count))
 
-    def spare[W: _Worker](self, workers: Sequence[W], now: float) -> W | None:
+    def spare(self, workers: Sequence[WorkerHandle], now: float) -> WorkerHandle | None:
         """Returns a worker to retire after a load report, but never the first."""
         percent = sum(worker.load.at(now).busy_percent for worker in workers)
         if len(workers) == 1 or percent > _SPARE_PERCENT * (len(workers) - 1):
