@@ -495,20 +495,11 @@ type ToOwner = (
 )
 
 _encoder: Final = msgspec.json.Encoder()
-_to_gateway: Final = msgspec.json.Decoder(tuple[int, ToGateway])
-_to_owner: Final = msgspec.json.Decoder(tuple[int, ToOwner])
+read_by_gateway: Final = msgspec.json.Decoder(tuple[int, ToGateway]).decode
+read_by_owner: Final = msgspec.json.Decoder(tuple[int, ToOwner]).decode
+"""Each decodes a line from the other process, and returns the job's number and the message."""
 
 
 def write(job: int, message: ToGateway | ToOwner) -> bytes:
     """Encodes a job's control message as one line of JSON."""
     return _encoder.encode((job, message)) + b"\n"
-
-
-def read_by_gateway(line: bytes) -> tuple[int, ToGateway]:
-    """Decodes a control message sent to the gateway by its parent process."""
-    return _to_gateway.decode(line)
-
-
-def read_by_owner(line: bytes) -> tuple[int, ToOwner]:
-    """Decodes a control message sent by the gateway to its parent process."""
-    return _to_owner.decode(line)

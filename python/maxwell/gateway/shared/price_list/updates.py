@@ -27,7 +27,8 @@ from maxwell.gateway.shared.price_list.storage import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
+    from pathlib import Path
 
     from maxwell.gateway.shared.price_list.contents import PriceList
     from maxwell.gateway.shared.price_list.selection import Selection
@@ -78,14 +79,7 @@ def store_list(stored: StoredList) -> PriceListStatus:
     Raises:
         ConfigError: MX1002 if it cannot be stored. The old one stays in use.
     """
-    path = list_path()
-    old = select_list(path).prices
-    try:
-        write_list(path, stored)
-    except OSError as error:
-        raise _write_error(error) from error
-    time.sleep(CHECK_INTERVAL_S)
-    return _status(select_list(path), old)
+    return _replace_list(lambda path: write_list(path, stored))
 
 
 def remove_list() -> PriceListStatus:
@@ -94,12 +88,20 @@ def remove_list() -> PriceListStatus:
     Raises:
         ConfigError: MX1002 if the stored list cannot be removed.
     """
+    return _replace_list(lambda path: path.unlink(missing_ok=True))
+
+
+def _replace_list(change: Callable[[Path], None]) -> PriceListStatus:
     path = list_path()
     old = select_list(path).prices
     try:
-        path.unlink(missing_ok=True)
+        change(path)
     except OSError as error:
-        raise _write_error(error) from error
+        raise ConfigError(
+            f"failed to write {path}: {error.strerror}",
+            code="MX1002",
+            hint="the old prices stay in use; MAXWELL_DATA_DIR selects another directory",
+        ) from error
     time.sleep(CHECK_INTERVAL_S)
     return _status(select_list(path), old)
 
@@ -130,14 +132,6 @@ def _reason(error: ValueError) -> str:
     """Shortens a message. The parser's has a title, and then three lines for each fault."""
     text = ": ".join(line.partition(" [type=")[0].strip() for line in str(error).split("\n")[:3])
     return "".join(filter(str.isprintable, text[:_REASON_LENGTH_MAX]))
-
-
-def _write_error(error: OSError) -> ConfigError:
-    return ConfigError(
-        f"failed to write {list_path()}: {error.strerror}",
-        code="MX1002",
-        hint="the old prices stay in use; MAXWELL_DATA_DIR selects another directory",
-    )
 
 
 def _status(selection: Selection, replaced: PriceList | None = None) -> PriceListStatus:
