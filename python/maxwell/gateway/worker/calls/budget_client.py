@@ -7,19 +7,15 @@ from itertools import count
 from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.shared.billing_ipc import (
-    Answered,
     Closed,
     Extend,
-    FlexWait,
     Forecast,
     Granted,
-    Join,
     Refused,
     Reserve,
     ReserveMode,
     Reuse,
     Settle,
-    Silent,
     Split,
     ToOwner,
     TrialTerms,
@@ -77,7 +73,11 @@ class BudgetClient:
         forecast: Forecast | None = None,
         conversation_keys: tuple[int, ...] = (),
     ) -> Granted:
-        """Requests a reservation, possibly waiting for a rate limit or for funds."""
+        """Requests a reservation, possibly waiting for a rate limit or for funds.
+
+        Raises:
+            Refusal: the call cannot wait any longer.
+        """
         if self._is_ended:
             raise asyncio.CancelledError
         request_id = next(self._request_ids)
@@ -90,9 +90,9 @@ class BudgetClient:
         request.forecast = forecast
         request.conversation_keys = conversation_keys
         request.follows_trial = wait.follows_trial
-        wait.watch(lambda is_final: self._send(Withdraw(request_id, is_final)))
+        wait.watch(lambda is_final: self.send(Withdraw(request_id, is_final)))
         try:
-            granted = await self._channel.request(self._job, request, request_id)
+            granted = await self._channel.request(self._job, request)
         finally:
             wait.unwatch()
         if granted.outcome == "granted" and not is_local_server(call.energy_kind):
@@ -101,6 +101,9 @@ class BudgetClient:
         else:
             del self._calls[request_id]
         wait.on_reply(granted)
+        if granted.outcome == "overdue":
+            await self.refused(wait.abandoned(call))
+            raise wait.refusal()
         return granted
 
     async def announce(self, purse: int, amount: Amount, call: CallRecord) -> Granted:
@@ -108,21 +111,19 @@ class BudgetClient:
         if self._is_ended:
             raise asyncio.CancelledError
         request = Reserve(next(self._request_ids), purse, amount, amount, call, forecast=Forecast())
-        return await self._channel.request(self._job, request, request.id)
+        return await self._channel.request(self._job, request)
 
     async def reuse(self, purse: int, call: CallRecord, exchange: str, duration_ns: int) -> Granted:
         """Asks to answer a call from a transcript."""
         if self._is_ended:
             raise asyncio.CancelledError
         request = Reuse(next(self._request_ids), purse, call, exchange, duration_ns)
-        return await self._channel.request(self._job, request, request.id)
+        return await self._channel.request(self._job, request)
 
     async def extend(self, number: int, most: Amount, least: Amount) -> Granted:
         """Requests more funds for a call in flight."""
-        request_id = next(self._request_ids)
-        return await self._channel.request(
-            self._job, Extend(request_id, number, most, least), request_id
-        )
+        request = Extend(next(self._request_ids), number, most, least)
+        return await self._channel.request(self._job, request)
 
     async def split(
         self,
@@ -132,14 +133,8 @@ class BudgetClient:
         requires: tuple[bool, bool],
     ) -> Granted:
         """Requests a sub-budget: a share of the run's budget with a separate API key."""
-        request_id = next(self._request_ids)
-        return await self._channel.request(
-            self._job, Split(request_id, purse, *ceilings, key, requires), request_id
-        )
-
-    def answered(self, number: int, answer: Answer) -> None:
-        """Reports what the start of a stream says about the provider's limits."""
-        self._send(Answered(number, answer))
+        request = Split(next(self._request_ids), purse, *ceilings, key, requires)
+        return await self._channel.request(self._job, request)
 
     def settle(
         self,
@@ -156,14 +151,6 @@ class BudgetClient:
         message = Settle(number, call, answer, state, is_given_up)
         self._channel.send(self._job, message, can_wait=message.can_wait(reserved))
 
-    def awaits_flex(self, number: int, *, is_waiting: bool) -> None:
-        """Reports the start or the end of an attempt's wait for a flex tier."""
-        self._send(FlexWait(number, is_waiting))
-
-    def silent(self, report: Silent) -> None:
-        """Reports a stream that has stalled, or that none is stalled any more."""
-        self._send(report)
-
     def end(self) -> set[asyncio.Task[object] | None]:
         """Cancels any task that reserves funds from now on. Returns those that await a provider."""
         self._is_ended = True
@@ -175,18 +162,15 @@ class BudgetClient:
         Reports have no reply, so this sometimes waits for the engine to keep up with a flood.
         """
         async with self._refusing:
-            self._send(Refused(call, state))
+            self.send(Refused(call, state))
             self._refusals += 1
             if self._refusals % _UNREAD_REFUSALS_MAX == 0:
                 await self._channel.sync()
 
-    def join(self, purse: int) -> None:
-        """Closes a sub-budget and returns its unspent funds to the parent budget."""
-        self._send(Join(purse))
-
     def close(self) -> None:
         """Reports that all of the job's calls have ended."""
-        self._send(Closed([number for number, call in self._calls.items() if not call.is_granted]))
+        self.send(Closed([number for number, call in self._calls.items() if not call.is_granted]))
 
-    def _send(self, message: ToOwner) -> None:
+    def send(self, message: ToOwner) -> None:
+        """Sends a message that has no reply."""
         self._channel.send(self._job, message)

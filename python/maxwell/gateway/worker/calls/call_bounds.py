@@ -60,10 +60,10 @@ class CallBounds:
     ) -> None:
         assert route.api is not None
         self._request = request
-        self._api = route.api
+        self.api: Final = route.api
         self._prefix = route.prefix
-        self._parsed = parsed
-        self._upstream = upstream
+        self.parsed: Final = parsed
+        self.upstream: Final = upstream
         self._terms_of = terms_of
         self._stored_tokens = sum(
             upstream.history.get(name) or assumed for name, assumed in parsed.references
@@ -83,13 +83,13 @@ class CallBounds:
 
     async def find_digest(self) -> None:
         """Sets `digest`, if the request is large enough."""
-        if self._parsed.input_tokens > _COUNT_FROM_TOKENS and not self.digest:
-            digests = partial(prefix_digests, history_key=self._api.history_key, count=1)
-            self.digest = next((key for key, _ in await with_history(self._parsed, digests)), "")
+        if self.parsed.input_tokens > _COUNT_FROM_TOKENS and not self.digest:
+            digests = partial(prefix_digests, history_key=self.api.history_key, count=1)
+            self.digest = next((key for key, _ in await with_history(self.parsed, digests)), "")
 
     def account_default(self) -> str | None:
         """Returns the account's value for the request's open setting, if it is known."""
-        known = self._upstream.facts(self._parsed.model).defaults.get(self._parsed.open_setting)
+        known = self.upstream.facts(self.parsed.model).defaults.get(self.parsed.open_setting)
         # Replies from a flex tier never reveal it, so no call may wait for that.
         return "default" if known is None and self.is_flex else known
 
@@ -101,11 +101,11 @@ class CallBounds:
         An example of such a setting is `service_tier`. None assumes the most expensive value.
         `tokens` replaces the bound on the input, and `output_tokens` the request's maximum.
         """
-        parsed, setting = self._parsed, self._parsed.open_setting
+        parsed, setting = self.parsed, self.parsed.open_setting
         values = [value or self.account_default() or ""]
         if value is None:
             values += filter(self._is_offered, _PREMIUM_DEFAULTS.get(setting, ()))
-        tokens, has_limit = tokens or self.input_tokens, self._api.has_limit
+        tokens, has_limit = tokens or self.input_tokens, self.api.has_limit
         key = (tokens, output_tokens, *values)
         if key not in self._bounds:
             if output_tokens:
@@ -120,7 +120,7 @@ class CallBounds:
         """Returns the bound without an added maximum, if it is known and exceeds `usual`."""
         if self._own_output_max is None or self._own_output_max <= usual.longest:
             return None
-        maximum = self._parsed.earlier_tokens_min + self._own_output_max
+        maximum = self.parsed.earlier_tokens_min + self._own_output_max
         return self.bound(None, output_tokens=maximum)
 
     def can_exceed(self, output_tokens: int) -> bool:
@@ -135,7 +135,7 @@ class CallBounds:
         """Returns the cost of the input that the request's text suggests, which is no bound."""
         tokens = await self._recall_input(is_bound=False)
         if tokens is None:
-            tokens = await with_body(self._parsed, likely_input_tokens) + self._stored_tokens
+            tokens = await with_body(self.parsed, likely_input_tokens) + self._stored_tokens
         tokens = self.input_tokens if self._is_counted else min(tokens, self.input_tokens)
         return self.bound(self.account_default(), tokens)
 
@@ -159,41 +159,41 @@ class CallBounds:
 
     def _find_own_output_max(self) -> int | None:
         """Returns the known bound on a reply that its request's maximum does not set."""
-        parsed = self._parsed
-        is_honored = self._upstream.honors_maximum(parsed)
+        parsed = self.parsed
+        is_honored = self.upstream.honors_maximum(parsed)
         if parsed.is_partial:
             default = None if is_honored else self._terms_of(parsed.model).own_output_max
             maximum = max(parsed.output_tokens or 0, default or 0)
             return parsed.output_within(maximum) if maximum else None
         if is_honored:
             return None
-        if self._api.requires_limit or not self._api.has_limit or parsed.has_fallbacks:
+        if self.api.requires_limit or not self.api.has_limit or parsed.has_fallbacks:
             return None
         return self._terms_of(parsed.model).own_output_max
 
     def _is_offered(self, value: str) -> bool:
         """Returns whether an account could default to a value of the request's open setting."""
-        setting = self._parsed.open_setting
+        setting = self.parsed.open_setting
         if setting != "service_tier":
             return True
-        for model in self._parsed.models:
+        for model in self.parsed.models:
             if (prices := self._terms_of(model).prices) and prices.lists(setting, value, self.at):
                 return True
         return False
 
     async def _count_input(self) -> int | None:
         """Returns an upper bound on input tokens from the provider's token-count endpoint."""
-        count = await with_body(self._parsed, self._encode_count_request)
+        count = await with_body(self.parsed, self._encode_count_request)
         if count is None:
             return None
         path, body, omitted_bytes = count
-        tokens = await self._upstream.count_tokens(self._request, self._prefix + path, body)
+        tokens = await self.upstream.count_tokens(self._request, self._prefix + path, body)
         if tokens is None:
             return None
-        percent = _FALLBACK_MARGIN_PERCENT if self._parsed.has_fallbacks else _MARGIN_PERCENT
+        percent = _FALLBACK_MARGIN_PERCENT if self.parsed.has_fallbacks else _MARGIN_PERCENT
         tokens += tokens * percent // 100 + _MARGIN_TOKENS + omitted_bytes
-        if self._api.counts_references:
-            return tokens + self._parsed.earlier_tokens_max
+        if self.api.counts_references:
+            return tokens + self.parsed.earlier_tokens_max
         return tokens + self._stored_tokens
 
     def _encode_count_request(self, parsed: ModelRequest) -> tuple[str, bytes, int] | None:
@@ -201,7 +201,7 @@ class CallBounds:
 
         Such a field may be input, unless it is a number or a flag.
         """
-        if (count := self._api.count_request(parsed)) is None:
+        if (count := self.api.count_request(parsed)) is None:
             return None
         omitted_bytes = sum(
             len(msgspec.json.encode(value))
@@ -212,18 +212,18 @@ class CallBounds:
 
     async def _recall_input(self, *, is_bound: bool) -> int | None:
         """Adds the new messages, bounded or estimated, to an earlier turn's cached count."""
-        digests = partial(prefix_digests, history_key=self._api.history_key)
-        for digest, covered in await with_history(self._parsed, digests) if self.digest else ():
-            if known := self._upstream.history.get(digest):
+        digests = partial(prefix_digests, history_key=self.api.history_key)
+        for digest, covered in await with_history(self.parsed, digests) if self.digest else ():
+            if known := self.upstream.history.get(digest):
                 with suppress(Refusal):
                     count = partial(self._tokens_after, covered, is_bound=is_bound)
-                    return known + await with_body(self._parsed, count) + self._stored_tokens
+                    return known + await with_body(self.parsed, count) + self._stored_tokens
         return None
 
     def _tokens_after(self, covered: int, parsed: ModelRequest, *, is_bound: bool) -> int:
-        key = self._api.history_key
+        key = self.api.history_key
         data = msgspec.json.encode({key: as_list(parsed.body[key])[covered:]})
-        new = parse_request(self._api, data, parsed.model)
+        new = parse_request(self.api, data, parsed.model)
         bound = new.input_tokens - HIDDEN_TOKENS + _MARGIN_TOKENS
         if b'"tool_reference"' in data:  # Anthropic replaces it with the tool's definition.
             bound += len(msgspec.json.encode(parsed.body.get("tools")))

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
     from maxwell.gateway.shared.billing_ipc import Granted
     from maxwell.gateway.shared.rate_limit_ipc import Answer, Demand
+    from maxwell.gateway.worker.calls.call_bounds import CallBounds
     from maxwell.gateway.worker.calls.call_demand import DemandEstimate
     from maxwell.gateway.worker.calls.waiting_client import WaitingClient
     from maxwell.gateway.worker.serving.request_parser import Request
@@ -57,11 +58,6 @@ class Declined(Exception):
 class CallWait:
     """One call's dealings with the scheduler.
 
-    Args:
-        wait_max_s: the job's limit on the wait.
-        reply_s: how long the provider has recently taken to answer such a call.
-        may_soften: whether the job could have used `--soft-limit`.
-
     Attributes:
         clearance: the scheduler's reply to the latest attempt.
         error: why the provider declined the latest attempt.
@@ -69,19 +65,13 @@ class CallWait:
     """
 
     def __init__(
-        self,
-        request: Request,
-        client: WaitingClient,
-        estimate: DemandEstimate,
-        wait_max_s: float,
-        *,
-        is_stream: bool,
-        reply_s: float,
-        may_soften: bool,
+        self, request: Request, client: WaitingClient, estimate: DemandEstimate, bounds: CallBounds
     ) -> None:
         self._request, self._client, self._estimate = request, client, estimate
-        self._wait_max_s, self._is_stream, self._reply_s = wait_max_s, is_stream, reply_s
-        self._may_soften = may_soften
+        parsed, upstream = bounds.parsed, bounds.upstream
+        self._wait_max_s, self._may_soften = upstream.wait_max_s, upstream.may_soften
+        self._is_stream = parsed.is_stream
+        self._reply_s = upstream.facts(parsed.model).reply_s
         self._client_retries = 0
         self._started_s = time.monotonic()
         self._retries = self._flex_refusals = self._retry_after_ms = 0

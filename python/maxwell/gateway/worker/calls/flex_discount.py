@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.gateway.shared.billing_ipc import FlexWait
 from maxwell.gateway.shared.providers import GEMINI
 from maxwell.gateway.worker.caching.marker_policy import CACHE_S
 from maxwell.gateway.worker.calls.call_demand import as_cached
@@ -117,7 +118,7 @@ class FlexDiscount(CallDiscount):
     @contextmanager
     def attempt(self, number: int) -> Generator[None]:
         """Keeps the client alive and the job's clock stopped during an attempt and its pause."""
-        self._budget_client.awaits_flex(number, is_waiting=True)
+        self._budget_client.send(FlexWait(number, is_waiting=True))
         self.is_queued, started_s = True, time.monotonic()
         keeper = asyncio.create_task(self._keep_client(number))
         try:
@@ -137,7 +138,7 @@ class FlexDiscount(CallDiscount):
     def _end_wait(self, number: int) -> None:
         if self.is_queued:
             self.is_queued = False
-            self._budget_client.awaits_flex(number, is_waiting=False)
+            self._budget_client.send(FlexWait(number, is_waiting=False))
 
     def retries_after(self, status: int, answer: Answer, error: str, *, is_billed: bool) -> bool:
         """Takes in an error, and returns whether to send the call again at either tier."""

@@ -19,10 +19,12 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import closing, nullcontext, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from msgspec.structs import replace
 
+from maxwell.gateway.shared.billing_ipc import Answered
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.rate_limit_ipc import INPUT_TOKENS, TOKENS, Answer
 from maxwell.gateway.worker.caching.cache_discount import CacheDiscount, marker_key
@@ -40,7 +42,6 @@ from maxwell.gateway.worker.calls.flex_offers import find_offer
 from maxwell.gateway.worker.calls.flex_policy import QUEUE_S_MAX
 from maxwell.gateway.worker.calls.long_answers import remember_output
 from maxwell.gateway.worker.calls.outgoing_body import OutgoingBody
-from maxwell.gateway.worker.calls.reply_pricing import ReplyPricing
 from maxwell.gateway.worker.calls.request_changes import IDEMPOTENCY_KEY, key_for_other_body
 from maxwell.gateway.worker.calls.reservation import Reserved, Reserver
 from maxwell.gateway.worker.calls.soft_reservation import SoftReserver
@@ -56,7 +57,12 @@ from maxwell.gateway.worker.parsing.stream_parser import (
     TooLong,
 )
 from maxwell.gateway.worker.pricing.call_estimate import CallEstimate, is_provoked
-from maxwell.gateway.worker.pricing.usage_pricing import STATED_SOURCE, stated_microusd
+from maxwell.gateway.worker.pricing.usage_pricing import (
+    STATED_SOURCE,
+    cache_response_metadata,
+    price_usage,
+    stated_microusd,
+)
 from maxwell.gateway.worker.protocols.base import StreamState
 from maxwell.gateway.worker.providers.rate_limit_signals import (
     ERROR_BYTES_MAX,
@@ -88,6 +94,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.parsing.model_request import ModelRequest
     from maxwell.gateway.worker.pricing.model_rate_lookup import ModelRates
     from maxwell.gateway.worker.pricing.output_estimate import OutputEstimate
+    from maxwell.gateway.worker.protocols.base import Usage
     from maxwell.gateway.worker.providers.upstream import Upstream
     from maxwell.gateway.worker.serving.request_parser import Request
     from maxwell.gateway.worker.serving.routes import Route
@@ -116,7 +123,6 @@ class PaidCall:
     _demand: DemandEstimate
     _wait: CallWait
     _discounts: CallDiscounts
-    _pricing: ReplyPricing
 
     def __init__(
         self,
@@ -166,7 +172,7 @@ class PaidCall:
             upstream.terms if probe_terms is None else lambda _: probe_terms
         )
         self._bounds = CallBounds(request, route, parsed, upstream, terms_of)
-        self._reserver = Reserver(parsed, upstream, self._bounds, is_limited=is_limited)
+        self._reserver = Reserver(self._bounds, is_limited=is_limited)
         self._require_bound = require_bound
         terms = terms_of(parsed.model)
         self._record = CallRecord(
@@ -217,22 +223,12 @@ class PaidCall:
             await self._cache.plan(key, is_continued=conversation.state.requests > 1)
             discounts.append(self._cache)
         self._demand = DemandEstimate(parsed, upstream, record.conversation, region)
-        reply_s = upstream.facts(parsed.model).reply_s
-        self._wait = CallWait(
-            self._request,
-            self._waiting,
-            self._demand,
-            upstream.wait_max_s,
-            is_stream=parsed.is_stream,
-            reply_s=reply_s,
-            may_soften=upstream.may_soften,
-        )
+        self._wait = CallWait(self._request, self._waiting, self._demand, self._bounds)
         buys_flex = upstream.buys_flex and not self._is_probe
         if buys_flex and (offer := await find_offer(self._api, parsed, upstream, self._bounds.at)):
             self._flex = FlexDiscount(offer, upstream, record, self._wait, self._budget_client)
             discounts.append(self._flex)
         self._discounts = CallDiscounts(discounts)
-        self._pricing = ReplyPricing(parsed, upstream, self._bounds, self._demand, self._discounts)
         try:
             return await self._run_attempts(purse)
         except Refusal as refusal:
@@ -293,7 +289,7 @@ class PaidCall:
     async def _reserve_expected(self, purse: int, record: CallRecord) -> Reserved | None:
         """Reserves under a soft limit. Returns None once the request is prepared for a hard one."""
         assert self._require_bound is not None
-        reserved = await SoftReserver(self._parsed, self._upstream, self._bounds).reserve(
+        reserved = await SoftReserver(self._bounds).reserve(
             self._budget_client, purse, self._wait.annotate(record), self._wait, self._conversation
         )
         if reserved is None:
@@ -365,14 +361,7 @@ class PaidCall:
                 return ClientResponse()
             if self._body.changes != self._record.changes and not self._is_probe:
                 self._record = replace(self._record, changes=self._body.changes)
-            self._estimate = CallEstimate(
-                self._api,
-                self._parsed,
-                self._upstream,
-                self._bounds,
-                self._reserved,
-                self._body.limit,
-            )
+            self._estimate = CallEstimate(self._bounds, self._reserved, self._body.limit)
             self._is_sent, self._output = True, self._estimate.output
             self._awaits_cancellable_stream = self._parsed.is_stream and can_cancel(
                 self._upstream, self._parsed
@@ -663,7 +652,7 @@ class PaidCall:
         # `retried` is empty until the scheduler knows that the provider is up.
         if answer and (clearance.is_contended or not clearance.retried or answer.is_scarce):
             self._answer = None
-            self._budget_client.answered(self._reserved.number, answer)
+            self._budget_client.send(Answered(self._reserved.number, answer))
 
     async def _relay_audio(self, reply: Response) -> ClientResponse:
         """Forwards audio as it arrives. It reports no usage, so the request determines the cost."""
@@ -772,7 +761,7 @@ class PaidCall:
             if self._flex is not None and self._flex.is_active:
                 tier = self._flex.stated_tier(usage)
             with suppress(ValueError):
-                record = self._pricing.price(usage, self._record, stated, tier)
+                record = self._price(usage, stated, tier)
                 truncated = record.truncated or (
                     usage.hit_limit and self._body.is_lowered and not self._body.is_trial
                 )
@@ -784,6 +773,28 @@ class PaidCall:
         elif stated is not None and state.finished:
             self._settle_stated(stated, state)
         return self._is_settled
+
+    def _price(self, usage: Usage, stated: int | None, tier: str) -> CallRecord:
+        """Returns the record with its usage and cost, and remembers the sizes for later calls.
+
+        Args:
+            stated: the cost that the reply states, in microdollars.
+            tier: the tier that follows from the gateway's choice, rather than the account's.
+
+        Raises:
+            ValueError: a fallback model has no price.
+        """
+        parsed, upstream = self._parsed, self._upstream
+        cache_response_metadata(upstream, parsed, usage, self._bounds.digest, tier)
+        list_price = partial(price_usage, upstream, parsed, at=self._bounds.at, call=self._record)
+        price = list_price if stated is None else partial(list_price, stated=stated)
+        record = self._discounts.on_usage(usage, price(usage), list_price)
+        facts = upstream.facts(parsed.model)
+        facts.longest_output = max(facts.longest_output, record.output_tokens // parsed.choices)
+        tokens, microusd = self._demand.on_usage(usage, record, price)
+        if tokens:
+            record = replace(record, recomputed_tokens=tokens, recomputed_microusd=microusd)
+        return record
 
     def _settle_stated(self, microusd: int, state: StreamState) -> None:
         """Charges a cost that came without token counts. The energy is then an estimate."""

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.calls.call_bounds import CallBounds
     from maxwell.gateway.worker.calls.call_wait import CallWait
     from maxwell.gateway.worker.loops.conversations import ConversationCall
-    from maxwell.gateway.worker.parsing.model_request import ModelRequest
-    from maxwell.gateway.worker.providers.upstream import Upstream
     from maxwell.records.model_bill import CallRecord
 
 _INPUT_SHARE_DIVISOR: Final = 5
@@ -136,11 +134,9 @@ class Reserver:
         is_limited: whether the call's budget has a limit. If not, no maximum is added anyway.
     """
 
-    def __init__(
-        self, parsed: ModelRequest, upstream: Upstream, bounds: CallBounds, *, is_limited: bool
-    ) -> None:
-        self._parsed = parsed
-        self._upstream = upstream
+    def __init__(self, bounds: CallBounds, *, is_limited: bool) -> None:
+        self._parsed = bounds.parsed
+        self._upstream = bounds.upstream
         self._bounds = bounds
         self._is_limited = is_limited
         self._cost_left: int | None = None
@@ -197,9 +193,6 @@ class Reserver:
                 expires_on_reply=offer.expires_on_reply,
                 conversation_keys=conversation.limited_keys if conversation else (),
             )
-            if granted.outcome == "overdue":
-                await budget_client.refused(wait.abandoned(record))
-                raise wait.refusal()
             if granted.outcome == "refused":
                 raise Refusal("purse", granted.reason)
             if granted.outcome != "offer_again":

@@ -17,9 +17,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.calls.call_bounds import CallBounds
     from maxwell.gateway.worker.calls.call_wait import CallWait
     from maxwell.gateway.worker.loops.conversations import ConversationCall
-    from maxwell.gateway.worker.parsing.model_request import ModelRequest
     from maxwell.gateway.worker.pricing.cost_bounds import CostBound
-    from maxwell.gateway.worker.providers.upstream import Upstream
     from maxwell.records.model_bill import CallRecord
 
 _UNKNOWN_INPUT_PERCENT: Final = 150
@@ -29,9 +27,9 @@ _UNKNOWN_INPUT_PERCENT: Final = 150
 class SoftReserver:
     """Reserves the expected dollars and the worst-case energy of one call."""
 
-    def __init__(self, parsed: ModelRequest, upstream: Upstream, bounds: CallBounds) -> None:
-        self._parsed = parsed
-        self._upstream = upstream
+    def __init__(self, bounds: CallBounds) -> None:
+        self._parsed = bounds.parsed
+        self._upstream = bounds.upstream
         self._bounds = bounds
 
     async def reserve(
@@ -77,9 +75,6 @@ class SoftReserver:
                 is_optional=is_optional,
                 forecast=forecast,
             )
-            if granted.outcome == "overdue":
-                await budget_client.refused(wait.abandoned(record))
-                raise wait.refusal()
             if granted.outcome == "needs_bound":
                 return None
             if granted.outcome == "granted":

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.errors import ConfigError
-from maxwell.gateway.shared.billing_ipc import Account
+from maxwell.gateway.shared.billing_ipc import Account, Join
 from maxwell.gateway.shared.environment import job_prefix, new_key
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.calls.hosted_features import has_energy_limit
@@ -95,4 +95,4 @@ class SubBudgets:
             raise Refusal(
                 "request", "cannot release the run's root budget; use the key of a sub-budget"
             )
-        self._budget_client.join(self._accounts.pop(key).purse)
+        self._budget_client.send(Join(self._accounts.pop(key).purse))

@@ -20,10 +20,8 @@ if TYPE_CHECKING:
 
     from maxwell.gateway.worker.calls.call_bounds import CallBounds
     from maxwell.gateway.worker.calls.reservation import Reserved
-    from maxwell.gateway.worker.parsing.model_request import ModelRequest
     from maxwell.gateway.worker.pricing.cost_bounds import CostBound
-    from maxwell.gateway.worker.protocols.base import ApiAdapter, StreamState
-    from maxwell.gateway.worker.providers.upstream import Upstream
+    from maxwell.gateway.worker.protocols.base import StreamState
     from maxwell.records.model_bill import CallRecord
 
 _NOTICE_S: Final = 1
@@ -58,15 +56,8 @@ class CallEstimate:
         limit: the output token limit that the gateway sent.
     """
 
-    def __init__(
-        self,
-        api: ApiAdapter,
-        parsed: ModelRequest,
-        upstream: Upstream,
-        bounds: CallBounds,
-        reserved: Reserved,
-        limit: int | None,
-    ) -> None:
+    def __init__(self, bounds: CallBounds, reserved: Reserved, limit: int | None) -> None:
+        parsed, upstream = bounds.parsed, bounds.upstream
         name = upstream.terms(parsed.model).name
         is_hidden = parsed.has_unstreamed_output or may_reason(
             name, is_turned_off=parsed.is_reasoning_off
@@ -77,7 +68,7 @@ class CallEstimate:
         if bounds.is_flex or parsed.context.get("service_tier") == "flex":
             facts = upstream.facts(parsed.model)
             self.output.early_tokens_max = facts.usual_output(parsed.thinking_tokens)
-        self._api = api
+        self._api = bounds.api
         self._parsed = parsed
         self._upstream = upstream
         self._bounds = bounds

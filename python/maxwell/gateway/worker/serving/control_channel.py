@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from maxwell.gateway.shared.billing_ipc import Instruction, ToOwner
+    from maxwell.gateway.shared.billing_ipc import Extend, Instruction, Reuse, Split, ToOwner
     from maxwell.gateway.shared.doorbell import Doorbell
 
 _SYNC_INTERVAL_S: Final = 0.01
@@ -102,19 +102,19 @@ class ControlChannel:
         if self._socket.is_blocked and not was_blocked:
             self._loop.add_writer(self._socket, self._on_writable)
 
-    async def request(self, job: int, message: ToOwner, request_id: int) -> Granted:
+    async def request(self, job: int, message: Reserve | Reuse | Extend | Split | Sync) -> Granted:
         """Sends a job's message and returns the reply."""
-        reply = self._pending[job, request_id] = self._loop.create_future()
+        reply = self._pending[job, message.id] = self._loop.create_future()
         try:
             self.send(job, message)
             return await reply
         except asyncio.CancelledError:
             if isinstance(message, Reserve):  # The engine may have stored the reservation.
                 unsent = replace(message.call, failed=True, refused=True, is_deferred=True)
-                self._keep(write(job, Settle(request_id, unsent)))
+                self._keep(write(job, Settle(message.id, unsent)))
             raise
         finally:
-            del self._pending[job, request_id]
+            del self._pending[job, message.id]
 
     async def sync(self) -> None:
         """Waits until each side has read everything that the other has sent so far."""
@@ -150,8 +150,7 @@ class ControlChannel:
         async with self._sync_lock:
             await asyncio.sleep(_SYNC_INTERVAL_S)
             self._next_sync = None
-            request_id = next(self._sync_ids)
-            await self.request(NO_JOB, Sync(request_id), request_id)
+            await self.request(NO_JOB, Sync(next(self._sync_ids)))
 
     def _on_readable(self, on_message: Callable[[int, Instruction], None]) -> None:
         if self._ended.done():

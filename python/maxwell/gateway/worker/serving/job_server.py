@@ -109,7 +109,7 @@ class JobServer:
         self._budget_client = budget_client = BudgetClient(channel, number)
         self._sub_budgets = SubBudgets(self._setup, budget_client)
         self._uncounted = UncountedRequests(self._setup, budget_client)
-        self._streams = StalledStreams(budget_client.silent)
+        self._streams = StalledStreams(budget_client.send)
         self._limits = JobLimits(shared.buffers, shared.turns)
         self._pool = shared.new_pool()
         # A hostile request could leave a connection in a state that exposes the next one.
