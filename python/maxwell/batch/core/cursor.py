@@ -162,6 +162,13 @@ class BatchCursor(msgspec.Struct):
         """Returns the tasks up to `last_index`, in the order of their turns."""
         return map(self.index_at, range(1, self.last_index + 1))
 
+    def start(self, turn: int) -> int:
+        """Makes a queued task active, and returns its index. Any that it overtakes are requeued."""
+        self.requeued += max(0, turn - self.last_index) - 1
+        self.last_index = max(self.last_index, turn)
+        self.active.add(index := self.index_at(turn))
+        return index
+
     def limit_to_pilot(self, tasks_max: int | None, count: int) -> None:
         """Leaves out the tasks after the first `tasks_max`, which must not have started."""
         if tasks_max is not None and tasks_max < count:

@@ -88,14 +88,8 @@ class StepQueues:
     def take(self, config: ProcessConfig, spending: Spending) -> int:
         step = self._next_step(config, spending)
         assert step is not None, "BUG: the total was not checked"
-        cursor = self._cursor
-        if self._waiting[step]:
-            index = cursor.index_at(heappop(self._waiting[step]).turn)
-            cursor.requeued -= 1
-        else:
-            cursor.last_index += 1
-            index = cursor.index_at(cursor.last_index)
-        cursor.active.add(index)
+        cursor, waiting = self._cursor, self._waiting[step]
+        index = cursor.start(heappop(waiting).turn if waiting else cursor.last_index + 1)
         self._start(index, step)
         return index
 

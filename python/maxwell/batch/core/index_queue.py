@@ -47,22 +47,13 @@ class IndexQueue:
 
     def take(self, config: ProcessConfig, spending: Spending) -> int:
         del config, spending
-        if self._waiting:
-            index = self._cursor.index_at(heappop(self._waiting))
-            self._cursor.requeued -= 1
-        else:
-            index = self._take_untouched()
-        self._cursor.active.add(index)
-        self._samples.on_start(index)
-        return index
-
-    def _take_untouched(self) -> int:
         cursor = self._cursor
-        cursor.last_index += 1
-        while cursor.skipped and self._is_skipped(cursor.last_index):
+        while not self._waiting and cursor.skipped and self._is_skipped(cursor.last_index + 1):
             cursor.skipped -= 1
             cursor.last_index += 1
-        return cursor.index_at(cursor.last_index)
+        index = cursor.start(heappop(self._waiting) if self._waiting else cursor.last_index + 1)
+        self._samples.on_start(index)
+        return index
 
     def _is_skipped(self, index: int) -> bool:
         return has_succeeded(self._results, index) or self._results.provisional(index) is not None

@@ -101,17 +101,10 @@ class PickQueue:
 
     def take(self, config: ProcessConfig, spending: Spending) -> int:
         del config, spending
-        cursor = self._cursor
         turn = heappop(self._waiting) if self._waiting else self._next_turn()
         assert turn is not None, "BUG: no attempt is ready"
-        if turn > cursor.last_index:
-            cursor.requeued += turn - cursor.last_index
-            cursor.last_index = turn
-        cursor.requeued -= 1
-        index = cursor.index_at(turn)
-        cursor.active.add(index)
         self._start(turn)
-        return index
+        return self._cursor.start(turn)
 
     def finish(self, index: int) -> None:
         number = self._table.variant_of(index)
