@@ -153,13 +153,6 @@ def _judges(runs: Iterable[HistoryEntry]) -> list[str]:
     return judges
 
 
-class _Unnamed:
-    """`TaskNames` for scores whose names are not shown."""
-
-    def name(self, index: int) -> str:
-        return str(index)
-
-
 def recomputed_pick(
     progress: BatchProgress, totals: BatchTotals, read_tasks: Callable[[], Iterator[Task]]
 ) -> Pick:
@@ -170,7 +163,7 @@ def recomputed_pick(
     """
     if not (_is_possible(progress, totals) and _has_rows(progress, totals.varied, read_tasks())):
         raise BadReceipt(f"the pick in {STATUS_FILE} does not fit {TASKS_FILE}", code="MX1612")
-    scores = scores_of(_Unnamed(), ((task.index, task.result) for task in read_tasks()))
+    scores = scores_of(str, ((task.index, task.result) for task in read_tasks()))  # Any names do.
     results = ((task.index, task.result) for task in read_tasks())
     return pick_report(replace(progress, scores=scores), results).pick
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, cast
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from maxwell.batch.core.fair_chance import declines_score, is_spoiled
 from maxwell.batch.core.judge_limits import with_reached_limit, without_reached_limits
@@ -292,30 +292,13 @@ def as_interrupted(attempt: TaskAttempt) -> TaskAttempt:
 
 
 def _judgement_in(attempt: TaskAttempt) -> Judgement:
-    return Judgement(
-        attempt.verdict,
-        attempt.cause,
-        attempt.reason,
-        attempt.exit_code,
-        attempt.obstacle,
-        attempt.grade,
-        attempt.error,
-        attempt.missing_file,
-    )
+    return Judgement(*(getattr(attempt, name) for name in Judgement.__struct_fields__))
 
 
 def _with_judgement(attempt: TaskAttempt, judgement: Judgement) -> TaskAttempt:
-    return replace(
-        attempt,
-        verdict=judgement.verdict,
-        cause=judgement.cause,
-        reason=judgement.reason,
-        exit_code=judgement.exit_code,
-        obstacle=judgement.obstacle,
-        error=judgement.error,
-        missing_file=judgement.missing_file,
-        grade=None if judgement.verdict == "interrupted" else judgement.grade,
-    )
+    if judgement.verdict == "interrupted":
+        judgement = replace(judgement, grade=None)
+    return replace(attempt, **asdict(judgement))
 
 
 def _with_cost(attempt: TaskAttempt, exited: Process) -> TaskAttempt:

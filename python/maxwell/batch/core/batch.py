@@ -74,10 +74,11 @@ class Batch:
         self.cursor: Final = cursor
         self.results: Final = results
         self.has_finished: Final = has_finished
-        self._agenda = self._load()
+        self.reload_queue()
         self._crashes: Final = CrashStops(self)
 
-    def _load(self) -> Agenda:
+    def reload_queue(self) -> None:
+        """Takes up results that were changed other than by `end_attempt`."""
         cursor = self.cursor
         if cursor.scores is None and self.results.is_recorded():
             cursor.scores = recounted(self.results, cursor)
@@ -87,15 +88,10 @@ class Batch:
             tasks = ((n, self.result(n)) for n in sorted(cursor.active, key=cursor.turn_of))
         vary = self.template.tasks.vary if self.template.tasks else {}
         picks = None if cursor.pick is None else PickQueue(cursor, vary, self.config.count)
-        agenda = Agenda(cursor, self.results, tasks, picks)
-        agenda.release_lone_task(self.config.count)
+        self._agenda = Agenda(cursor, self.results, tasks, picks)
+        self._agenda.release_lone_task(self.config.count)
         if self.results.is_recorded():
-            agenda.update_pick()
-        return agenda
-
-    def reload_queue(self) -> None:
-        """Takes up results that were changed other than by `end_attempt`."""
-        self._agenda = self._load()
+            self._agenda.update_pick()
 
     @property
     def config(self) -> ProcessConfig:
@@ -354,7 +350,7 @@ class Batch:
         if self.results.is_recorded():
             self.results.set(index, new)
         if self.cursor.scores is not None:
-            self.cursor.scores = changed(self.cursor.scores, self.results, index, old, new)
+            self.cursor.scores = changed(self.cursor.scores, self.results.name, index, old, new)
 
     def failed_tasks(self) -> Iterator[tuple[int, TaskResult]]:
         """Yields the tasks whose last attempt has failed, and that `revise` can change."""

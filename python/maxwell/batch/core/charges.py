@@ -168,14 +168,8 @@ def _misbilled_attempt(history: tuple[TaskAttempt, ...], unconfirmed_change_micr
 
 
 def _changed_attempt(attempt: TaskAttempt, change: dict[str, int]) -> TaskAttempt:
-    return replace(
-        attempt,
-        calls=max(0, attempt.calls + change["calls"]),
-        cost_microusd=max(0, attempt.cost_microusd + change["cost_microusd"]),
-        energy_uj=max(0, attempt.energy_uj + change["energy_uj"]),
-        unconfirmed_microusd=max(0, attempt.unconfirmed_microusd + change["unconfirmed_microusd"]),
-        unconfirmed_uj=max(0, attempt.unconfirmed_uj + change["unconfirmed_uj"]),
-    )
+    keys = (*_AMOUNTS, "energy_uj", "unconfirmed_uj")
+    return replace(attempt, **{key: max(0, getattr(attempt, key) + change[key]) for key in keys})
 
 
 def _changed_models(models: tuple[ModelBill, ...], change: dict[str, int]) -> tuple[ModelBill, ...]:

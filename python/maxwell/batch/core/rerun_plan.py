@@ -221,7 +221,7 @@ class NextRun:
         self._plan_extent(ended, self._vary)
         for index, result in taken_results(results, self._cursor):
             self._plan_task(index, result)
-        self._cursor.scores = scores_of(results, self._planned())
+        self._cursor.scores = scores_of(results.name, self._planned())
         self._cursor.earlier_successes = self._cursor.succeeded
         self._cursor.earlier_failures = self._cursor.failed
         self._plan_checks(ended)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -12,7 +12,7 @@ from maxwell.records.old_batches import obstacle_of_old_result
 from maxwell.records.task_results import Scores, TaskGroup
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.results import TaskResults
@@ -24,22 +24,19 @@ NAMES_MAX: Final = 10
 _NAME_LENGTH_MAX: Final = 64
 _CAUSES_MAX: Final = 20
 
-
-class TaskNames(Protocol):
-    """The part of `TaskResults` that scores need."""
-
-    def name(self, index: int) -> str: ...
+type _NameOf = Callable[[int], str]
+"""Names the task at an index, as `TaskResults.name` does."""
 
 
 def recounted(results: TaskResults, cursor: BatchCursor) -> Scores:
     """Returns a batch's scores, by reading all of its results."""
-    stored = results.all().items()
-    return scores_of(results, ((index, cursor.current(index, result)) for index, result in stored))
+    tasks = ((index, cursor.current(index, result)) for index, result in results.all().items())
+    return scores_of(results.name, tasks)
 
 
-def scores_of(results: TaskNames, tasks: Iterable[tuple[int, TaskResult]]) -> Scores:
+def scores_of(name_of: _NameOf, tasks: Iterable[tuple[int, TaskResult]]) -> Scores:
     """Returns the scores of some tasks."""
-    tally = _Tally(Scores(), results)
+    tally = _Tally(Scores(), name_of)
     for index, result in tasks:
         tally.count(index, result, 1)
     return tally.scores()
@@ -63,10 +60,10 @@ def with_scores(progress: BatchProgress, scores: Scores) -> BatchProgress:
 
 
 def changed(
-    scores: Scores, results: TaskResults, index: int, old: TaskResult, new: TaskResult
+    scores: Scores, name_of: _NameOf, index: int, old: TaskResult, new: TaskResult
 ) -> Scores:
     """Returns the scores after one task's result has changed."""
-    tally = _Tally(scores, results)
+    tally = _Tally(scores, name_of)
     tally.count(index, old, -1)
     tally.count(index, new, 1)
     return tally.scores()
@@ -75,8 +72,8 @@ def changed(
 class _GroupTally:
     """A `TaskGroup` that can change."""
 
-    def __init__(self, group: TaskGroup, results: TaskNames) -> None:
-        self._results = results
+    def __init__(self, group: TaskGroup, name_of: _NameOf) -> None:
+        self._name_of = name_of
         self._count = group.count
         self._names = dict(group.names)
         self._causes = dict(group.causes)
@@ -102,7 +99,7 @@ class _GroupTally:
             self._failures = with_failure(self._failures, failure)
 
     def _name(self, index: int) -> str:
-        return self._results.name(index)[:_NAME_LENGTH_MAX]
+        return self._name_of(index)[:_NAME_LENGTH_MAX]
 
     def group(self) -> TaskGroup:
         return TaskGroup(self._count, self._names, self._causes, tuple(self._failures))
@@ -111,10 +108,10 @@ class _GroupTally:
 class _Tally:
     """`Scores` that can change."""
 
-    def __init__(self, scores: Scores, results: TaskNames) -> None:
-        self._unsolved = _GroupTally(scores.unsolved, results)
-        self._unscored = _GroupTally(scores.unscored, results)
-        self._not_judged_again = _GroupTally(scores.not_judged_again, results)
+    def __init__(self, scores: Scores, name_of: _NameOf) -> None:
+        self._unsolved = _GroupTally(scores.unsolved, name_of)
+        self._unscored = _GroupTally(scores.unscored, name_of)
+        self._not_judged_again = _GroupTally(scores.not_judged_again, name_of)
         self._extra_tries = scores.extra_tries
         self._solved_by_extra_tries = scores.solved_by_extra_tries
         self._grade_floor = scores.grade_floor

@@ -141,7 +141,7 @@ class NodeResults:
         process = self._process
         if process.batch and process.batch.scores is None:
             results = ((task.index, task.result) for task in self.tasks())
-            scores = scores_of(self, results)
+            scores = scores_of(self.name, results)
             process = replace(process, batch=with_scores(process.batch, scores))
         return RunStatus(process=process, has_energy_meter=self._has_energy_meter)
 
