@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from maxwell.batch.functions import prepare
+from maxwell.batch.functions.preparation import prepare
 
 pytestmark = pytest.mark.slow
 

@@ -9,8 +9,8 @@ import threading
 
 import pytest
 
-from maxwell.batch.functions import prepare
 from maxwell.batch.functions.own_modules import own_modules
+from maxwell.batch.functions.preparation import prepare
 from maxwell.errors import ConfigError
 from maxwell.records.function_command import function_of
 

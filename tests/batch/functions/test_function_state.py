@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 
 HARNESS = """
 import json, os, pathlib, subprocess, sys, tempfile
-from maxwell.batch.functions import prepare
+from maxwell.batch.functions.preparation import prepare
 
 def jobs(function, count=1, **variables):
     (package,) = prepare(function, {"tasks": ["a"]}, print).packages

@@ -10,7 +10,7 @@ from maxwell.batch.api.keywords import is_module, read_command, read_keywords, t
 from maxwell.batch.api.result import BatchResult
 from maxwell.batch.api.result_text import ShownComparison
 from maxwell.batch.api.waiting import holding, run_to_end, showing_hints
-from maxwell.batch.functions import prepare
+from maxwell.batch.functions.preparation import prepare
 from maxwell.batch.runs.column_types import save_column_types
 from maxwell.batch.runs.launch import NewRun, RunOptions
 from maxwell.batch.runs.sandboxes import RunSandboxes

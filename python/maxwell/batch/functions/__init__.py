@@ -13,18 +13,3 @@ Modules are saved as source. By name alone, the digest would not cover them, and
 could rewrite its judge. Pickled by value, a module that creates its client on import would be
 refused.
 """
-
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
-from maxwell.util.lazy import lazy_names
-
-if TYPE_CHECKING:
-    from maxwell.batch.functions.preparation import PreparedJob, prepare
-
-__getattr__, __dir__ = lazy_names(
-    __name__, {"maxwell.batch.functions.preparation": ("PreparedJob", "prepare")}
-)
-
-__all__ = ["PreparedJob", "prepare"]

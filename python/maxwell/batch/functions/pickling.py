@@ -62,12 +62,8 @@ _CLIENT_HINT: Final = (
 )
 
 
-class _ClientError(Exception):
-    """The pickle would hold a client."""
-
-
-class _IteratorError(Exception):
-    """Each job would get a copy of an iterator, and so its first value."""
+class _UnfitError(Exception):
+    """The pickle would hold what no job may get. The arguments are the problem and a hint."""
 
 
 class FunctionPickler(cloudpickle.Pickler):
@@ -101,12 +97,8 @@ class FunctionPickler(cloudpickle.Pickler):
         """
         try:
             self.dump(value)  # pyright: ignore[reportUnknownMemberType]
-        except _ClientError:
-            problem = f"holds a client{self._culprit()}, whose calls would bypass Maxwell's gateway"
-            raise self._refusal(problem, _CLIENT_HINT) from None
-        except _IteratorError:
-            problem = f"holds an iterator{self._culprit()}, which would start again in each task"
-            raise self._refusal(problem, "put its values into a column of the tasks") from None
+        except _UnfitError as error:
+            raise self._refusal(*error.args) from None
         except Exception as error:
             hint = "create clients, connections, locks and open files inside the function"
             raise self._refusal(f"cannot be pickled{self._culprit()}: {error}", hint) from error
@@ -146,10 +138,12 @@ class FunctionPickler(cloudpickle.Pickler):
     def _refuse_unfit(self, value: object) -> None:
         kind = type(value)
         if is_client(kind):
-            raise _ClientError
+            problem = f"holds a client{self._culprit()}, whose calls would bypass Maxwell's gateway"
+            raise _UnfitError(problem, _CLIENT_HINT)
         is_iterator = kind.__module__ in ("builtins", "itertools") and hasattr(kind, "__next__")
         if is_iterator and self._variable_of(value):
-            raise _IteratorError
+            problem = f"holds an iterator{self._culprit()}, which would start again in each task"
+            raise _UnfitError(problem, "put its values into a column of the tasks")
 
     def _replaced_function(self, function: object) -> Any:  # noqa: ANN401
         """Reduces either function that has a name in `replaced`; returns None for all else."""
