@@ -4,25 +4,24 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from itertools import islice
 from typing import TYPE_CHECKING, cast
 
 import msgspec
 from msgspec.structs import replace
 
 from maxwell.client.task_lists.data_frames import cell_text
-from maxwell.client.task_lists.multiplication import read_vary
+from maxwell.client.task_lists.multiplication import listed_values, read_vary
 from maxwell.client.task_lists.rows import JsonText
 from maxwell.config.escalation import ATTEMPT
 from maxwell.config.shell_quoting import ascii_variable
 from maxwell.config.tasks import ID_COLUMN, task_template, variable_name
-from maxwell.config.variants import REPETITION, VARY_LENGTH_MAX, rows_per_task, with_repeat
+from maxwell.config.variants import REPETITION, rows_per_task, with_repeat
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Sequence
+    from collections.abc import Container, Iterable, Sequence
 
     from maxwell.records.task_results import TaskList
 
@@ -97,13 +96,8 @@ def listed_vary(vary: object) -> object:
     """Returns `vary` with lists instead of its iterables, so that it can be read twice."""
     if not isinstance(vary, Mapping):
         return vary
-    listed: dict[object, list[object]] = {}
-    for name, values in cast("Mapping[object, object]", vary).items():
-        if isinstance(values, str) or not isinstance(values, Iterable):
-            listed[name] = [values]
-        else:
-            listed[name] = list(islice(cast("Iterable[object]", values), VARY_LENGTH_MAX))
-    return listed
+    given = cast("Mapping[object, object]", vary)
+    return {name: listed_values(values) for name, values in given.items()}
 
 
 def escalated_names(escalate: object) -> list[str]:

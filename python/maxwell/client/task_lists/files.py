@@ -47,9 +47,7 @@ _FORMATS: Final[dict[str, _Format]] = {
 _ZIP_SIGNATURE: Final = b"PK\x03\x04"
 _PARQUET_SIGNATURE: Final = b"PAR1\x15"
 _GZIP_SIGNATURE: Final = b"\x1f\x8b"
-_UNSUPPORTED_SIGNATURES: Final = {
-    b"\xd0\xcf\x11\xe0": "an .xls or encrypted workbook",
-}
+_XLS_SIGNATURE: Final = b"\xd0\xcf\x11\xe0"
 _FILLED_LINE: Final = re.compile(r"\S[^\n]*")
 _TASK_LINE: Final = re.compile(r"[^\s\ufeff][^\n]*")
 _TOO_MANY_STRINGS: Final = re.compile(
@@ -140,9 +138,9 @@ def _read_bytes(path: str) -> bytes:
 
 
 def _decode(data: bytes, name: str) -> Text:
-    for signature, kind in _UNSUPPORTED_SIGNATURES.items():
-        if data.startswith(signature):
-            raise ConfigError(f"{name} is {kind}, not text", code="MX1002", hint=_SAVE_HINT)
+    if data.startswith(_XLS_SIGNATURE):
+        message = f"{name} is an .xls or encrypted workbook, not text"
+        raise ConfigError(message, code="MX1002", hint=_SAVE_HINT)
     try:
         return Text(data, name)
     except ConfigError as error:

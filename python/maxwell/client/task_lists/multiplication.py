@@ -47,7 +47,7 @@ def read_vary(option: object, provided: Sequence[str]) -> dict[str, list[str]]:
     if not isinstance(option, Mapping):
         raise vary_error('expected a dict such as {"model": ["a", "b"]}')
     given = cast("Mapping[object, object]", option)
-    vary = {str(name): _texts(values) for name, values in given.items()}
+    vary = {str(name): [*map(str, listed_values(values))] for name, values in given.items()}
     check_vary(vary)
     for name, values in vary.items():
         if not _NAME.fullmatch(name):
@@ -61,11 +61,11 @@ def read_vary(option: object, provided: Sequence[str]) -> dict[str, list[str]]:
     return vary
 
 
-def _texts(values: object) -> list[str]:
+def listed_values(values: object) -> list[object]:
     """As in a race, a string is one value. An endless iterator is read only past the limit."""
     if isinstance(values, str) or not isinstance(values, Iterable):
-        return [str(values)]
-    return [str(value) for value in islice(cast("Iterable[object]", values), VARY_LENGTH_MAX)]
+        return [values]
+    return list(islice(cast("Iterable[object]", values), VARY_LENGTH_MAX))
 
 
 def multiplied(tasks: TaskList, vary: dict[str, list[str]]) -> TaskList:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import count, islice
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -13,7 +14,7 @@ from maxwell.config.tasks import COLUMNS_MAX, LIST_BYTES_MAX, ROW_BYTES_MAX
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
 TEXT_COLUMN: Final = "task"
 LINE_LENGTH_MAX: Final = 8 * ROW_BYTES_MAX
@@ -34,7 +35,7 @@ class Row(NamedTuple):
     values: list[str]
 
 
-class Reading:
+class Reading(msgspec.Struct):
     """Resolves doubts about a list by the columns that its job names.
 
     Attributes:
@@ -43,18 +44,11 @@ class Reading:
         provided: the names that have values without being columns.
     """
 
-    def __init__(
-        self,
-        is_used: Callable[[str], bool],
-        is_used_exactly: Callable[[str], bool],
-        warn: Callable[[str], None],
-        provided: list[str],
-    ) -> None:
-        self.provided = provided
-        self.is_used = is_used
-        self.is_used_exactly = is_used_exactly
-        self.warn = warn
-        self._optional: set[str] = set()
+    is_used: Callable[[str], bool]
+    is_used_exactly: Callable[[str], bool]
+    warn: Callable[[str], None]
+    provided: list[str]
+    _optional: set[str] = set()
 
     def allow_missing(self, place: str, columns: Iterable[str]) -> None:
         """Warns about the first missing value, or raises `ConfigError` if the job names one."""
