@@ -34,7 +34,4 @@ def read_batch_run(path: Path) -> BatchRunFile:
     with RunFiles(path.parent) as files:
         if (data := files.read(path.name, _BYTES_MAX)) is None:
             raise files.error(path.name, os.strerror(errno.ENOENT))
-        try:
-            return msgspec.json.decode(data, type=BatchRunFile)
-        except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-            raise files.error(path.name, error) from error
+        return files.decode(path.name, data, BatchRunFile)

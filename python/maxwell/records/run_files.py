@@ -8,6 +8,8 @@ import stat
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, BinaryIO, Final, Self
 
+import msgspec
+
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -84,6 +86,13 @@ class RunFiles:
                 return file.read(bytes_max)
             except OSError as error:
                 raise self.error(name, error.strerror) from error
+
+    def decode[T](self, name: str, data: bytes, kind: type[T]) -> T:
+        """Decodes the JSON that was read from a file."""
+        try:
+            return msgspec.json.decode(data, type=kind)
+        except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+            raise self.error(name, error) from error
 
     def names(self, folder: str) -> list[str]:
         """Returns the sorted entries of a directory; none if it does not exist."""

@@ -60,10 +60,7 @@ def first_verdict(result: TaskResult, progress: BatchProgress) -> FirstVerdict |
 def read_baseline(files: RunFiles) -> Baseline | None:
     """Returns None for a shared copy, or a run that replays none. Raises `ConfigError`."""
     data = files.read(BASELINE_FILE, _BYTES_MAX)
-    try:
-        return None if data is None else msgspec.json.decode(data, type=Baseline)
-    except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-        raise files.error(BASELINE_FILE, error) from error
+    return None if data is None else files.decode(BASELINE_FILE, data, Baseline)
 
 
 def replay_digest(run: Path) -> str:

@@ -33,10 +33,7 @@ class ColumnTypes:
     def __init__(self, directory: Path) -> None:
         with RunFiles(directory) as files:
             data = files.read(TYPES_FILE, _BYTES_MAX) or b"[]"
-            try:
-                columns = msgspec.json.decode(data, type=list[Column])
-            except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-                raise files.error(TYPES_FILE, error) from error
+            columns = files.decode(TYPES_FILE, data, list[Column])
         self._columns = {
             one.name: msgspec.structs.asdict(one) | {"string_indexes": {*one.string_indexes}}
             for one in columns

@@ -162,10 +162,7 @@ def _copy_types(run: SavedRun, publication: Publication, directory: Path) -> Non
     progress = publication.status.batch
     if not (progress and (data := run.files.read(TYPES_FILE, _FILE_BYTES_MAX))):
         return
-    try:
-        columns = msgspec.json.decode(data, type=list[Column])
-    except (ValueError, RecursionError) as error:
-        raise run.files.error(TYPES_FILE, error) from error
+    columns = run.files.decode(TYPES_FILE, data, list[Column])
     kept = msgspec.to_builtins([column for column in columns if column.name in progress.columns])
     (directory / TYPES_FILE).write_bytes(msgspec.json.encode(publication.masker.record(kept)))
 
