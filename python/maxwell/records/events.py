@@ -149,7 +149,6 @@ class EventLog:
         self._bytes_max = file_bytes_max
         self._bulky_bytes_max = file_bytes_max - file_bytes_max // 8
         self._buffer = bytearray()
-        self._buffered_events = 0
         self._flushed_ns = 0
         self._file_bytes = 0
         self._lost_events = 0
@@ -175,7 +174,6 @@ class EventLog:
             self._failure = self._failure or f"the file reached {self._bytes_max:,} bytes"
             return
         self._buffer += line
-        self._buffered_events += 1
         if len(self._buffer) >= BUFFER_BYTES or t_ns - self._flushed_ns >= FLUSH_NS:
             self._flushed_ns = t_ns
             self.flush()
@@ -196,7 +194,6 @@ class EventLog:
             return
         self._file_bytes += done
         self._buffer.clear()
-        self._buffered_events = 0
 
     def close(self) -> None:
         """Flushes the buffer and closes the file. Idempotent."""
@@ -223,12 +220,10 @@ class EventLog:
         sink, self._sink = self._sink, None
         assert sink is not None
         complete = self._buffer.rfind(b"\n", 0, done) + 1
-        kept = self._buffer.count(b"\n", 0, complete)
         self._file_bytes += complete
-        self._lost_events += self._buffered_events - kept
+        self._lost_events += self._buffer.count(b"\n", complete)
         self._failure = _error_text(error)
         self._buffer.clear()
-        self._buffered_events = 0
         # Devices cannot be truncated; `read_events` tolerates a partial last line.
         with suppress(OSError):
             sink.truncate(self._file_bytes)

@@ -54,22 +54,14 @@ class ReloadingToken:
         self._stamp: tuple[int, int, int] | None = None
 
     def __str__(self) -> str:
-        stamp = self._stat()
-        if self._path is not None and stamp != self._stamp:
-            # Keep the old token while the file is only partially written.
+        if self._path is not None:
+            # Keep the old token while the file is missing, or only partially written.
             with suppress(OSError, ConfigError):
-                self._text = _read(self._path)
-                self._stamp = stamp
+                status = os.stat(self._path)
+                stamp = status.st_ino, status.st_mtime_ns, status.st_size
+                if stamp != self._stamp:
+                    self._text, self._stamp = _read(self._path), stamp
         return self._text
-
-    def _stat(self) -> tuple[int, int, int] | None:
-        if self._path is None:
-            return None
-        try:
-            status = os.stat(self._path)
-        except OSError:
-            return None
-        return status.st_ino, status.st_mtime_ns, status.st_size
 
 
 def _read(path: Path) -> str:

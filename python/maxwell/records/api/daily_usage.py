@@ -6,6 +6,7 @@ commit, even while the daemon is running.
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -117,16 +118,14 @@ def read_daily_usage(
     last = _MAX_CHAR if until is None else f"{until.isoformat()} {_MAX_CHAR}"
     query = f"SELECT key, value FROM {TABLE} WHERE key BETWEEN ? AND ? ORDER BY key"  # noqa: S608 - constant table name
     try:
-        connection = sqlite3.connect(f"{database.absolute().as_uri()}?mode=ro", uri=True)
-        try:
+        uri = f"{database.absolute().as_uri()}?mode=ro"
+        with closing(sqlite3.connect(uri, uri=True)) as connection:
             (version,) = connection.execute("PRAGMA user_version").fetchone()
             check_database_version(database, version)
             has_table = connection.execute(
                 "SELECT 1 FROM sqlite_schema WHERE name = ?", (TABLE,)
             ).fetchone()
             rows = connection.execute(query, (first, last)).fetchall() if has_table else []
-        finally:
-            connection.close()
         return [_row(key, _used.decode(value)) for key, value in rows]
     except (sqlite3.Error, msgspec.MsgspecError) as error:
         raise NodeError(
@@ -138,7 +137,4 @@ def read_daily_usage(
 
 def _row(key: str, used: UsageRow) -> AccountDay:
     day, account = split_usage_key(key)
-    row = AccountDay(day=day, account=account, holder=used.holder, payer=used.payer)
-    row.add(used.counters)
-    row.basic_income_credits = used.basic_income_credits
-    return row
+    return AccountDay(day=day, account=account, **msgspec.structs.asdict(used))
