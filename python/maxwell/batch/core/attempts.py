@@ -13,12 +13,7 @@ from msgspec.structs import asdict, replace
 
 from maxwell.batch.core.fair_chance import declines_score, is_spoiled
 from maxwell.batch.core.judge_limits import with_reached_limit, without_reached_limits
-from maxwell.batch.core.verdicts import (
-    hindrance_of,
-    judgement_of,
-    was_answered,
-    was_held_up,
-)
+from maxwell.batch.core.verdicts import hindrance_of, judgement_of, was_answered, was_held_up
 from maxwell.records.energy_kind import rests_on_default
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.judge_rules import needs_judge

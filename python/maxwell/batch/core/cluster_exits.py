@@ -14,12 +14,7 @@ from maxwell.batch.core.fair_chance import ANSWERS
 from maxwell.batch.core.node_tallies import count_job, may_be_to_blame
 from maxwell.batch.core.rerun_plan import continued
 from maxwell.batch.core.results import NOT_RUN, ProvisionalResult, has_succeeded
-from maxwell.batch.core.verdicts import (
-    blocker_of,
-    failure_of,
-    is_clean_exit,
-    was_answered,
-)
+from maxwell.batch.core.verdicts import blocker_of, failure_of, is_clean_exit, was_answered
 
 if TYPE_CHECKING:
     from maxwell.batch.core.batch import Batch

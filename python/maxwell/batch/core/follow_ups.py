@@ -22,11 +22,7 @@ from maxwell.batch.core.attempts import as_interrupted, with_attempt
 from maxwell.batch.core.fair_chance import declines_score
 from maxwell.batch.core.judge_limits import needs_second_run, reached_limit_of
 from maxwell.batch.core.template import step_count
-from maxwell.batch.core.verdicts import (
-    blocker_of,
-    was_answered,
-    was_held_up,
-)
+from maxwell.batch.core.verdicts import blocker_of, was_answered, was_held_up
 from maxwell.records.exit_policy import (
     INTERRUPTIONS_MAX,
     MEMORY_REPEATS_MAX,

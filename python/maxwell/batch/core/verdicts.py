@@ -14,12 +14,7 @@ from maxwell.batch.core.fair_chance import ANSWERS, declines_score, had_fair_cha
 from maxwell.records.function_command import function_of
 from maxwell.records.judge_rules import cut_reply_status
 from maxwell.records.judging import NOT_SCORED, Judgement
-from maxwell.records.model_bill import (
-    YIELDED_ERROR,
-    error_status,
-    total,
-    unrecovered_error,
-)
+from maxwell.records.model_bill import YIELDED_ERROR, error_status, total, unrecovered_error
 
 if TYPE_CHECKING:
     from maxwell.batch.core.template import BatchTemplate

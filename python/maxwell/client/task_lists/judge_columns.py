@@ -8,10 +8,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from maxwell.client.task_lists.placeholders import (
-    has_placeholder,
-    is_named,
-)
+from maxwell.client.task_lists.placeholders import has_placeholder, is_named
 from maxwell.client.task_lists.rows import task_error
 from maxwell.client.task_lists.unknown_names import check_judge, variable_warnings
 from maxwell.config.tasks import variable_name
