@@ -23,6 +23,8 @@ def significant(value: float, digits: int = 3) -> str:
 
     >>> [significant(x) for x in (0, 0.0123, 1.0, 9.999, 123.4, 4567.0)]
     ['0', '0.0123', '1.00', '10.0', '123', '4,567']
+    >>> significant(1234.5, 5)
+    '1,234.5'
     """
     if value == 0:
         return "0"
@@ -33,7 +35,7 @@ def significant(value: float, digits: int = 3) -> str:
         decimals += 1
     text = f"{value:,.{decimals}f}"
     # 9.999 rounds to 10.00: one digit too many.
-    if decimals and len(text.replace("-", "").replace(".", "").lstrip("0")) > digits:
+    if decimals and sum(map(str.isdigit, text.lstrip("-0."))) > digits:
         text = f"{value:,.{decimals - 1}f}"
     return text
 
