@@ -32,10 +32,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from maxwell.engine.auction_engine import AuctionEngine
-    from maxwell.node.services.accounts import AccountManager
     from maxwell.node.services.batches.service import BatchServices
-    from maxwell.node.services.grants import GrantManager
     from maxwell.node.services.remote_calls import RemoteCallManager
+    from maxwell.node.services.submissions import Payers
     from maxwell.node.storage.exit_history import ExitHistory
     from maxwell.node.storage.usage import UsageTracker
     from maxwell.records.api.daily_usage import UsageRow
@@ -48,8 +47,7 @@ class LedgerImporter:
     def __init__(
         self,
         engine: AuctionEngine,
-        accounts: AccountManager,
-        grants: GrantManager,
+        payers: Payers,
         batches: BatchServices,
         usage: UsageTracker,
         *,
@@ -58,8 +56,8 @@ class LedgerImporter:
     ) -> None:
         self._remote_calls = remote_calls
         self._engine = engine
-        self._accounts = accounts
-        self._grants = grants
+        self._accounts = payers.accounts
+        self._grants = payers.grants
         self._batches = batches
         self._usage = usage
         self._exited = exited

@@ -88,13 +88,7 @@ class LedgerService:
         self._kill, self._publish = kill, publish
         self._exporter = LedgerExporter(engine, persistent, usage, self._on_change)
         self._importer = LedgerImporter(
-            engine,
-            payers.accounts,
-            payers.grants,
-            batches,
-            usage,
-            exited=exited,
-            remote_calls=remote_calls,
+            engine, payers, batches, usage, exited=exited, remote_calls=remote_calls
         )
         table = persistent.store.table("offline_floors", dict[str, Floor], is_binding=True)
         self._floors = FloorTracker(table)

@@ -174,10 +174,7 @@ class TaskStore:
         return self._provisional.get(task_key(batch, index))
 
     def set_provisional(self, batch: str, index: int, result: ProvisionalResult | None) -> None:
-        if result is None:
-            del self._provisional[task_key(batch, index)]
-        else:
-            self._provisional[task_key(batch, index)] = result
+        self._provisional.apply({task_key(batch, index): result})
         self._note_result(batch, index)
 
     def charges(self, batch: str, index: int) -> dict[str, CallUsage]:
