@@ -12,7 +12,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Match, Route
 
-from maxwell.node.e2b.build_clients import BuildClients
+from maxwell.node.e2b.build_clients import BuildClients, SandboxActivity
 from maxwell.node.e2b.build_uploads import UPLOAD_PATH, BuildUploads
 from maxwell.node.e2b.builder import Builder
 from maxwell.node.e2b.builds import Builds
@@ -23,7 +23,6 @@ from maxwell.node.e2b.errors import E2bError, as_e2b_error, invalid, unsupported
 from maxwell.node.e2b.guest_router import GUEST_PORT, GuestRouter, target_of
 from maxwell.node.e2b.interpreter import INTERPRETER_PORT
 from maxwell.node.e2b.node_calls import NodeCalls
-from maxwell.node.e2b.sandbox_activity import SandboxActivity
 from maxwell.node.e2b.snapshots import SnapshotControl
 from maxwell.node.e2b.template_control import TemplateControl
 from maxwell.node.e2b.template_store import TemplateStore

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import ExitStack, asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.errors import MaxwellError
@@ -15,11 +15,10 @@ from maxwell.runtimes.vm.images.store import find_image
 from maxwell.runtimes.vm.images.usage import claimed
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Awaitable, Callable
+    from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 
     from maxwell.node.e2b.builds import Build
     from maxwell.node.e2b.callers import Caller, Callers
-    from maxwell.node.e2b.sandbox_activity import SandboxActivity
 
 JOB_POLL_S: Final = 1
 IDLE_POLL_S: Final = 30
@@ -35,6 +34,35 @@ class ClientState(NamedTuple):
     """Those of its sandboxes, and its own if it is a VM."""
     model_calls: int = 0
     is_busy: bool = False
+
+
+class SandboxActivity:
+    """The open requests for sandboxes' commands, files and ports."""
+
+    def __init__(self) -> None:
+        self._requests: dict[object, str] = {}
+        self._observers: dict[object, set[str]] = {}
+
+    @contextmanager
+    def serving(self, sandbox_id: str) -> Generator[None]:
+        key = object()
+        self._requests[key] = sandbox_id
+        for used in self._observers.values():
+            used.add(sandbox_id)
+        try:
+            yield
+        finally:
+            del self._requests[key]
+
+    async def observe(self, duration_s: float) -> set[str]:
+        """Waits, and returns the IDs of the sandboxes that had an open request meanwhile."""
+        key = object()
+        used = self._observers[key] = set(self._requests.values())
+        try:
+            await asyncio.sleep(duration_s)
+        finally:
+            del self._observers[key]
+        return used
 
 
 class BuildClients:

@@ -14,7 +14,6 @@ from maxwell.node.e2b.creation import READY_TIMEOUT_S, NewSandbox, kill_sandbox
 from maxwell.node.e2b.errors import E2bError, invalid
 from maxwell.node.e2b.guest_commands import output_of, start_command
 from maxwell.node.e2b.node_calls import successful
-from maxwell.records.api import models as api
 from maxwell.records.api.exec_models import ExecRequest
 from maxwell.runtimes.vm.images.template_images import IMAGE_BYTES_MAX
 
@@ -46,11 +45,10 @@ async def build_sandbox(
     sandbox = await factory.create(caller, body, template)
 
     async def renew() -> None:
-        lease = api.Timeout(timeout=f"{LEASE_S} s")
         while True:
             await asyncio.sleep(LEASE_S / 4)
             with suppress(E2bError, MaxwellError):  # A step reports a sandbox that has ended.
-                await sandbox.node.ask(api.Process, "POST", f"{sandbox.path}/timeout", lease)
+                await sandbox.restart_timeout(LEASE_S)
 
     renewal = asyncio.create_task(renew())
     try:

@@ -195,7 +195,7 @@ class SandboxControl:
 
     async def _set_timeout(self, request: Request, caller: Caller) -> Response:
         body = await read_json(request, _Timeout)
-        await _restart_timeout(await _find(request, caller), body.timeout)
+        await (await _find(request, caller)).restart_timeout(body.timeout)
         return Response(status_code=HTTPStatus.NO_CONTENT)
 
     async def _refresh(self, request: Request, caller: Caller) -> Response:
@@ -221,23 +221,21 @@ class SandboxControl:
         if (body.memory_mb or memory_mib, body.cpu_count or cores) != (memory_mib, cores):
             raise unsupported("resizing a sandbox")
         timeout_s = TIMEOUT_S if body.timeout is None else body.timeout
-        await (_restart_timeout if sandbox.is_paused else self._extend)(sandbox, timeout_s)
+        if sandbox.is_paused:
+            await sandbox.restart_timeout(timeout_s)
+        else:
+            await self._extend(sandbox, timeout_s)
         await ensure_running(sandbox)
         status = HTTPStatus.CREATED if sandbox.is_paused else HTTPStatus.OK
         return json_response(_connection(sandbox, request), status)
 
     async def _extend(self, sandbox: Sandbox, timeout_s: int) -> None:
         if (self._clock.wall_s() + timeout_s) * 1_000 > sandbox.settings.expires_unix_ms:
-            await _restart_timeout(sandbox, timeout_s)
+            await sandbox.restart_timeout(timeout_s)
 
 
 async def _find(request: Request, caller: Caller) -> Sandbox:
     return await find_sandbox(caller.node, request.path_params["id"])
-
-
-async def _restart_timeout(sandbox: Sandbox, timeout_s: int) -> None:
-    body = api.Timeout(timeout=f"{timeout_s} s")
-    await sandbox.node.ask(api.Process, "POST", f"{sandbox.path}/timeout", body)
 
 
 def _read_time(text: str | None) -> int:

@@ -14,14 +14,13 @@ from typing import TYPE_CHECKING, Final
 
 from starlette.responses import Response
 
-from maxwell.node.e2b import file_transfer, filesystem
+from maxwell.node.e2b import file_transfer, filesystem, processes
 from maxwell.node.e2b.bodies import read_integer
 from maxwell.node.e2b.connect_rpc import STREAM_TYPE, GuestRequest, MessageStream, end_of_stream
 from maxwell.node.e2b.errors import E2bError, as_e2b_error, invalid, unsupported
-from maxwell.node.e2b.interpreter import INTERPRETER_PORT, Interpreters
+from maxwell.node.e2b.interpreter import INTERPRETER_PORT, connect_interpreter
 from maxwell.node.e2b.pauses import TimeoutWatch, require_running
 from maxwell.node.e2b.port_proxy import PortProxy, await_port
-from maxwell.node.e2b.processes import ProcessService
 from maxwell.node.e2b.restarts import Stopped, require_unstopped
 from maxwell.node.e2b.sandbox import ID_PATTERN, NotFound, exit_of, find_sandbox, list_sandboxes
 from maxwell.node.e2b.watchers import WatchService
@@ -63,12 +62,11 @@ class GuestRouter:
 
     def __init__(self, node: NodeCalls, settings: E2bSettings, clock: Clock) -> None:
         self._node, self._settings, self._clock = node, settings, clock
-        self._interpreters = Interpreters()
         self._timeouts = TimeoutWatch()
         self._signers: dict[tuple[str, int], Sandbox] = {}
-        processes, watches = ProcessService(), WatchService()
-        self._unary = {_PROCESS + name: method for name, method in processes.unary.items()}
-        self._streaming = {_PROCESS + name: method for name, method in processes.streaming.items()}
+        watches = WatchService()
+        self._unary = {_PROCESS + name: method for name, method in processes.METHODS.items()}
+        self._streaming = {_PROCESS + name: method for name, method in processes.STREAMS.items()}
         for name, method in (filesystem.METHODS | watches.unary).items():
             self._unary[_FILESYSTEM + name] = method
         self._streaming |= {
@@ -160,7 +158,7 @@ class GuestRouter:
             sandbox = self._timeouts.guard(sandbox, may_resume=is_finite)
         call = GuestRequest(request, sandbox)
         if port == INTERPRETER_PORT:
-            connection = await self._interpreters.connect(sandbox)
+            connection = await connect_interpreter(sandbox)
             return PortProxy(sandbox, port, connection, runs_code=target[1] == "/execute")
         if port != GUEST_PORT:
             return PortProxy(sandbox, port, await await_port(sandbox, port))

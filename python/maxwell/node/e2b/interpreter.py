@@ -7,13 +7,13 @@ from contextlib import closing, suppress
 from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
-from weakref import WeakValueDictionary
 
 from maxwell.node.e2b.errors import E2bError
 from maxwell.node.e2b.guest_commands import INTERPRETER_TAG, output_of, start_command
 from maxwell.node.e2b.node_calls import successful
 from maxwell.node.e2b.port_proxy import PortClosed, connect_port
 from maxwell.node.e2b.template_store import DEFAULT_USER, INTERPRETER
+from maxwell.node.e2b.work_slots import NamedLocks
 from maxwell.node.http.job_access import START_TIMEOUT_S
 from maxwell.records.api.exec_models import ExecRequest
 from maxwell.runtimes.vm.spec import GUEST_RUNTIME
@@ -27,28 +27,23 @@ _SOURCES: Final = {
     path.name: path.read_bytes() for path in Path(__file__).with_name("guest").glob("*.py")
 }
 _DIRECTORY: Final = f"{GUEST_RUNTIME}/e2b"
+_starting: Final = NamedLocks()
 
 
-class Interpreters:
-    """Connects to the interpreter of each sandbox."""
-
-    def __init__(self) -> None:
-        self._starting: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-
-    async def connect(self, sandbox: Sandbox) -> InternalRequest:
-        """Returns a connection to a sandbox's server; raises `E2bError` if that cannot start."""
+async def connect_interpreter(sandbox: Sandbox) -> InternalRequest:
+    """Returns a connection to a sandbox's server; raises `E2bError` if that cannot start."""
+    with suppress(PortClosed):
+        return await connect_port(sandbox, INTERPRETER_PORT)
+    async with _starting.of(sandbox.id):
         with suppress(PortClosed):
             return await connect_port(sandbox, INTERPRETER_PORT)
-        async with self._starting.setdefault(sandbox.id, asyncio.Lock()):
-            with suppress(PortClosed):
-                return await connect_port(sandbox, INTERPRETER_PORT)
-            await asyncio.gather(*(_copy(sandbox, name) for name in _SOURCES))
-            try:
-                await asyncio.wait_for(_start(sandbox), START_TIMEOUT_S)
-            except TimeoutError:
-                message = f"the sandbox's python3 did not start within {START_TIMEOUT_S} s"
-                raise E2bError(HTTPStatus.GATEWAY_TIMEOUT, message) from None
-        return await connect_port(sandbox, INTERPRETER_PORT)
+        await asyncio.gather(*(_copy(sandbox, name) for name in _SOURCES))
+        try:
+            await asyncio.wait_for(_start(sandbox), START_TIMEOUT_S)
+        except TimeoutError:
+            message = f"the sandbox's python3 did not start within {START_TIMEOUT_S} s"
+            raise E2bError(HTTPStatus.GATEWAY_TIMEOUT, message) from None
+    return await connect_port(sandbox, INTERPRETER_PORT)
 
 
 async def _copy(sandbox: Sandbox, name: str) -> None:

@@ -40,8 +40,7 @@ async def require_running(sandbox: Sandbox, *, may_resume: bool = True) -> None:
         raise error
     timeout_ms = sandbox.settings.timeout_ms
     if timeout_ms is not None and timeout_ms < RESUMED_TIMEOUT_S_MIN * 1_000:
-        body = api.Timeout(timeout=f"{RESUMED_TIMEOUT_S_MIN} s")
-        await sandbox.node.ask(api.Process, "POST", f"{sandbox.path}/timeout", body)
+        await sandbox.restart_timeout(RESUMED_TIMEOUT_S_MIN)
     await ensure_running(sandbox, as_holder=bool(sandbox.grant_id))
 
 

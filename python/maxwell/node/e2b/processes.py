@@ -29,6 +29,7 @@ _INPUT_BYTES: Final = 1 << 20
 _DEADLINE_SLACK_S: Final = 0.5
 """A client's timer starts first, so it disconnects shortly before its deadline passes here."""
 _SIGNALS: Final = {"SIGNAL_SIGTERM": signal.SIGTERM, "SIGNAL_SIGKILL": signal.SIGKILL}
+_kills: Final = set[asyncio.Task[None]]()
 type _Cells = Annotated[int, msgspec.Meta(ge=0, le=0xFFFF)]
 
 
@@ -83,82 +84,61 @@ class _InputEvent(msgspec.Struct, frozen=True):
     data: _Control | None = None
 
 
-class ProcessService:
-    """The methods of the service.
+async def _start(call: GuestRequest) -> AsyncGenerator[object]:
+    body = await call.message(_Start)
+    request = ExecRequest(
+        command=[body.process.cmd, *body.process.args],
+        env=body.process.envs,
+        cwd=guest_path(call.sandbox, body.process.cwd or ""),
+        user=call.user,
+        stdin=body.stdin or body.pty is not None,
+        tty=body.pty is not None,
+        size=(body.pty or _Terminal()).size.cells,
+        detach=True,
+        tag=body.tag,
+    )
+    timeout_ms = read_integer(call.request.headers.get("connect-timeout-ms"), "timeout")
+    return _follow(call.sandbox, request, timeout_ms / 1_000)
 
-    Attributes:
-        unary: the methods with one response, by name.
-        streaming: the others.
-    """
 
-    def __init__(self) -> None:
-        self._kills: set[asyncio.Task[None]] = set()
-        self.unary: Final[dict[str, UnaryMethod]] = {
-            "List": _list,
-            "SendInput": _send_input,
-            "CloseStdin": _close_stdin,
-            "SendSignal": _send_signal,
-            "Update": _resize,
-        }
-        self.streaming: Final[dict[str, StreamMethod]] = {
-            "Start": self._start,
-            "Connect": self._connect,
-            "StreamInput": _stream_input,
-        }
+async def _connect(call: GuestRequest) -> AsyncGenerator[object]:
+    pid = await _pid_of(call.sandbox, (await call.message(_Control)).process)
+    return _follow(call.sandbox, ExecRequest(attach=pid), 0)
 
-    async def _start(self, call: GuestRequest) -> AsyncGenerator[object]:
-        body = await call.message(_Start)
-        request = ExecRequest(
-            command=[body.process.cmd, *body.process.args],
-            env=body.process.envs,
-            cwd=guest_path(call.sandbox, body.process.cwd or ""),
-            user=call.user,
-            stdin=body.stdin or body.pty is not None,
-            tty=body.pty is not None,
-            size=(body.pty or _Terminal()).size.cells,
-            detach=True,
-            tag=body.tag,
-        )
-        timeout_ms = read_integer(call.request.headers.get("connect-timeout-ms"), "timeout")
-        return self._follow(call.sandbox, request, timeout_ms / 1_000)
 
-    async def _connect(self, call: GuestRequest) -> AsyncGenerator[object]:
-        pid = await _pid_of(call.sandbox, (await call.message(_Control)).process)
-        return self._follow(call.sandbox, ExecRequest(attach=pid), 0)
-
-    async def _follow(
-        self, sandbox: Sandbox, request: ExecRequest, timeout_s: float
-    ) -> AsyncGenerator[object]:
-        """Yields a command's events, and kills it if its client is still there at `timeout_s`."""
-        loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + timeout_s if timeout_s else None
-        pid, has_terminal, complaint = 0, False, b""
-        with closing(await start_command(sandbox, request)) as events:
-            try:
-                while True:
-                    async with asyncio.timeout_at(deadline_s):
-                        event = await events.next()
-                    if event.exit_code is not None:
-                        break
-                    if event.pid:
-                        pid, has_terminal = event.pid, event.tty
-                    if pid:
-                        yield {"event": _event(event, has_terminal=has_terminal)}
-                    else:
-                        complaint = (complaint + output_of(event))[:4_096]
-                deadline_s = None
-            except TimeoutError:
-                raise E2bError(HTTPStatus.GATEWAY_TIMEOUT, "the command timed out") from None
-            finally:
-                slack_s = min(_DEADLINE_SLACK_S, timeout_s / 4)
-                if pid and deadline_s is not None and loop.time() >= deadline_s - slack_s:
-                    self._kills.add(task := asyncio.create_task(_kill(sandbox, pid)))
-                    task.add_done_callback(self._kills.discard)
-        if not pid:
-            raise invalid(complaint.decode(errors="replace").strip().removeprefix("maxwell: "))
-        status = f"exit status {event.exit_code}"
-        end = {"exitCode": event.exit_code, "exited": True, "status": status}
-        yield {"event": {"end": end | ({"error": status} if event.exit_code else {})}}
+async def _follow(
+    sandbox: Sandbox, request: ExecRequest, timeout_s: float
+) -> AsyncGenerator[object]:
+    """Yields a command's events, and kills it if its client is still there at `timeout_s`."""
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + timeout_s if timeout_s else None
+    pid, has_terminal, complaint = 0, False, b""
+    with closing(await start_command(sandbox, request)) as events:
+        try:
+            while True:
+                async with asyncio.timeout_at(deadline_s):
+                    event = await events.next()
+                if event.exit_code is not None:
+                    break
+                if event.pid:
+                    pid, has_terminal = event.pid, event.tty
+                if pid:
+                    yield {"event": _event(event, has_terminal=has_terminal)}
+                else:
+                    complaint = (complaint + output_of(event))[:4_096]
+            deadline_s = None
+        except TimeoutError:
+            raise E2bError(HTTPStatus.GATEWAY_TIMEOUT, "the command timed out") from None
+        finally:
+            slack_s = min(_DEADLINE_SLACK_S, timeout_s / 4)
+            if pid and deadline_s is not None and loop.time() >= deadline_s - slack_s:
+                _kills.add(task := asyncio.create_task(_kill(sandbox, pid)))
+                task.add_done_callback(_kills.discard)
+    if not pid:
+        raise invalid(complaint.decode(errors="replace").strip().removeprefix("maxwell: "))
+    status = f"exit status {event.exit_code}"
+    end = {"exitCode": event.exit_code, "exited": True, "status": status}
+    yield {"event": {"end": end | ({"error": status} if event.exit_code else {})}}
 
 
 def _event(event: ExecEvent, *, has_terminal: bool) -> dict[str, object]:
@@ -260,3 +240,17 @@ async def _stream_input(call: GuestRequest) -> AsyncGenerator[object]:
         yield {}
 
     return response()
+
+
+METHODS: Final[dict[str, UnaryMethod]] = {
+    "List": _list,
+    "SendInput": _send_input,
+    "CloseStdin": _close_stdin,
+    "SendSignal": _send_signal,
+    "Update": _resize,
+}
+STREAMS: Final[dict[str, StreamMethod]] = {
+    "Start": _start,
+    "Connect": _connect,
+    "StreamInput": _stream_input,
+}

@@ -78,6 +78,10 @@ class Sandbox(NamedTuple):
         """Opens the sandbox's ports, but not its commands and files."""
         return hmac.new(self.record.token.encode(), b"traffic", "sha256").hexdigest()
 
+    async def restart_timeout(self, timeout_s: int) -> None:
+        body = api.Timeout(timeout=f"{timeout_s} s")
+        await self.node.ask(api.Process, "POST", f"{self.path}/timeout", body)
+
 
 class NotFound(E2bError):
     """A sandbox does not exist, has ended or is another tenant's. SDKs match the words."""

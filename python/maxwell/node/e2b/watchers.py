@@ -102,7 +102,7 @@ class _Watcher:
 
 
 class WatchService:
-    """The methods, as in `ProcessService`."""
+    """Has the `unary` methods, which send one response, and the `streaming` ones, by name."""
 
     def __init__(self) -> None:
         self._watchers: dict[tuple[str, str], _Watcher] = {}

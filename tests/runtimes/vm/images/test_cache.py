@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 
 from maxwell.errors import VmError
-from maxwell.node.e2b.build_clients import ClientState, claim_while_idle
-from maxwell.node.e2b.sandbox_activity import SandboxActivity
+from maxwell.node.e2b.build_clients import ClientState, SandboxActivity, claim_while_idle
 from maxwell.runtimes.vm.images import cache
 from maxwell.runtimes.vm.images.cache import make_room_for_snapshot, room_for_image, trim_cache
 from maxwell.runtimes.vm.images.cache_limit import LIMIT_VARIABLE, limit_bytes
