@@ -111,8 +111,7 @@ class EarlySaves:
         lost = replace(lost, result_id=result_id, balance_credits=0, power_mw=0)
         ending = abridge_ending(encode_exit_record(lost), BRIEF_BYTES_MAX)
         saved = SavedWork(row.fence, ending, packed.digest, tuple(nodes))
-        member.reconciler.amend(row.name, row.id, partial(_with_saved_work, saved))
-        member.rows.wake()
+        member.rows.amend(row, partial(_with_saved_work, saved))
 
 
 def _with_saved_work(saved: SavedWork, row: JobRow) -> JobRow:

@@ -128,10 +128,9 @@ class PinnedProcesses:
     def release(self, name: str) -> None:
         """Drops a name claim once its submission has succeeded or failed."""
         self._claimed.discard(name)
-        member, before = self._member, self._superseded.pop(name, None)
+        before = self._superseded.pop(name, None)
         if before is not None:  # No process was started, so the name keeps its earlier meaning.
-            member.reconciler.amend(name, before.id, partial(self._given_back, before))
-            member.rows.wake()
+            self._member.rows.amend(before, partial(self._given_back, before))
         self._publish()
 
     def _given_back(self, before: JobRow, row: JobRow) -> JobRow:
@@ -159,10 +158,7 @@ class PinnedProcesses:
         attempt = member.reconciler.attempts.get(name)
         is_pinned = attempt is None or attempt.state in ("ended", "refused")
         if is_pinned and self._is_shadowed(name):
-            member.reconciler.amend(
-                name, member.jobs[name].id, lambda row: replace(row, superseded_on=member.name)
-            )
-            member.rows.wake()
+            member.rows.amend(member.jobs[name], partial(replace, superseded_on=member.name))
 
     def _on_change(self, change: Change) -> None:
         self._forward_change(change)

@@ -26,5 +26,4 @@ def store_pause(member: MemberContext, process: Process) -> None:
         follows = is_paused and (now.state == "waiting" or now.node == node)
         return replace(now, is_paused=is_paused) if is_current or follows else now
 
-    member.reconciler.amend(row.name, row.id, change)
-    member.rows.wake()
+    member.rows.amend(row, change)

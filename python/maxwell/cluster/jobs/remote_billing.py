@@ -217,10 +217,9 @@ class RemoteBilling:
             now = member.jobs.get(row.name, row)
             return (now.id, now.fence, now.grants) == (row.id, row.fence, ())
 
-        member.reconciler.amend(
-            row.name, row.id, lambda now: replace(now, grants=()) if now.fence == row.fence else now
+        member.rows.amend(
+            row, lambda now: replace(now, grants=()) if now.fence == row.fence else now
         )
-        member.rows.wake()
         if not await member.rows.wait_until(is_removed, timeout_s=WRITE_TIMEOUT_S, job=row.name):
             raise NodeError(f"cluster request timed out: {row.name!r} has no funds", code="MX2030")
         self._next_shares.pop(row.id, None)

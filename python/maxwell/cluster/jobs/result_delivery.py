@@ -266,8 +266,7 @@ class ResultDelivery:
             return False
         self._retry_at_ms[row.id] = member.now_ms() + RETRY_MS
         if health.problem_ms(member.now_ms()) >= SPACE_WAIT_MS:
-            member.reconciler.amend(row.name, row.id, partial(replace, awaits_space=True))
-            member.rows.wake()
+            member.rows.amend(row, partial(replace, awaits_space=True))
         return True
 
     async def _may_arrive(self, row: JobRow) -> bool:
@@ -311,8 +310,7 @@ class ResultDelivery:
         add_warnings = member.files.report(row, delivery.warnings)
         is_deletable = row.folder != row.sent and (delivery.is_kept or not delivery.error)
         self._finished[row.id] = row if is_deletable else None
-        member.reconciler.amend(row.name, row.id, partial(_closed, add_warnings, delivery))
-        member.rows.wake()
+        member.rows.amend(row, partial(_closed, add_warnings, delivery))
 
     def _delete(self, rows: list[JobRow | None]) -> None:
         """Deletes archives on all nodes. A copy on an unreachable node expires instead."""

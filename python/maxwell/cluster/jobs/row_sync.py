@@ -249,6 +249,11 @@ class RowSync:
 
     # Writes.
 
+    def amend(self, row: JobRow, change: actions.Amendment) -> None:
+        """Queues a change to a job's row, and has it written without waiting for the next pass."""
+        self._reconciler.amend(row.name, row.id, change)
+        self.wake()
+
     async def execute(self, action: actions.StoreAction) -> None:
         """Executes an action. The reconciler repeats those that fail."""
         assert self.store is not None

@@ -100,5 +100,4 @@ async def follow_late_usage(
         if usage.job_models and usage.job_models != reported.models:
             now = member.jobs.get(row.name, row)
             change = with_late_usage(now, reported.models, usage.job_models)
-            member.reconciler.amend(row.name, row.id, change)
-            member.rows.wake()
+            member.rows.amend(row, change)

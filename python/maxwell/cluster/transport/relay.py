@@ -175,7 +175,7 @@ class Relay:
             NodeError: MX2031 if the peer is unreachable.
             MaxwellError: the error returned by the peer.
         """
-        head, chunks = await self._open(node, method, path, body, timeout_s=timeout_s)
+        head, chunks = await self.stream(node, path, method, body, timeout_s=timeout_s)
         return RelayResponse(head.status, head.kind, await _read_all(node, chunks))
 
     async def post(self, node: str, path: str, body: bytes) -> None:
@@ -189,27 +189,17 @@ class Relay:
         self,
         node: str,
         path: str,
+        method: str = "GET",
+        body: bytes = b"",
         *,
         timeout_s: float = RESPONSE_TIMEOUT_S,
         may_stall: bool = False,
     ) -> tuple[RelayResponse, AsyncGenerator[bytes]]:
-        """Sends a GET request; returns the response head and an iterator over the whole body.
+        """Sends a request; returns the response head and an iterator over the whole body.
 
         With `may_stall`, the peer waits until the caller closes the iterator, for
         example while a client's pager is not reading.
         """
-        return await self._open(node, "GET", path, b"", timeout_s=timeout_s, may_stall=may_stall)
-
-    async def _open(
-        self,
-        node: str,
-        method: str,
-        path: str,
-        body: bytes,
-        *,
-        timeout_s: float,
-        may_stall: bool = False,
-    ) -> tuple[RelayResponse, AsyncGenerator[bytes]]:
         path, _, query = path.partition("?")
         is_stalled = False
 

@@ -206,8 +206,7 @@ class LocalVms:
     def _mark_resumed(self, row: JobRow) -> None:
         if row.vm_checkpoint is not None:
             change = vm_rows.mark_resumed(self._member.name, row.vm_checkpoint.id)
-            self._member.reconciler.amend(row.name, row.id, change)
-            self._member.rows.wake()
+            self._member.rows.amend(row, change)
 
     # Exiting.
 
