@@ -95,7 +95,8 @@ class Cell:
                 process_group=0,  # Stay in this session; see `maxwell.engine.runner.job_control`.
             )
         self._connect(parent_socket)
-        self._send(encode_frame(self._config))
+        self._outgoing += encode_frame(self._config)
+        self.retry_send()
         self._on_output(self)
 
     def _connect(self, parent_socket: socket.socket) -> None:
@@ -147,11 +148,7 @@ class Cell:
         self.retry_send()
 
     def retry_send(self) -> None:
-        if self._outgoing:
-            self._send(b"")
-
-    def _send(self, frame: bytes) -> None:
-        self._outgoing += frame
+        """Sends as much of the send buffer as the socket takes."""
         while self._outgoing and self.is_open:
             try:
                 sent = self._socket.send(self._outgoing)

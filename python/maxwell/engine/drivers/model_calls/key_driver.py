@@ -161,7 +161,7 @@ class KeyDriver(Driver):
 
 def is_busy(entry: ProcessEntry) -> bool:
     """Returns whether a key has calls that wait or are in flight."""
-    calls = None if entry.calls is None else entry.calls.gateway.calls
-    if entry.calls is not None and entry.calls.gateway.flex_waits:
-        return True
-    return bool(calls and (calls.in_flight or calls.is_waiting or entry.call_status.wait))
+    if entry.calls is None:
+        return False
+    calls, flex_waits = entry.calls.gateway.calls, entry.calls.gateway.flex_waits
+    return bool(flex_waits or calls.in_flight or calls.is_waiting or entry.call_status.wait)

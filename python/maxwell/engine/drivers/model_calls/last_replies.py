@@ -33,13 +33,9 @@ class LastReplies:
     def __init__(self, process: GatewayProcess) -> None:
         self._process = process
         self._exits: dict[ProcessEntry, Callable[[], None]] = {}
-        self._is_skipped = False
+        self.is_skipped = False
         self.delivering: Final[dict[ProcessEntry, None]] = {}
         self.awaits_forwarded = False
-
-    @property
-    def is_skipped(self) -> bool:
-        return self._is_skipped
 
     @property
     def is_waiting(self) -> bool:
@@ -68,8 +64,8 @@ class LastReplies:
 
     def skip(self) -> bool:
         """Stops waiting for good; returns whether that ends a wait. Safe in a signal handler."""
-        ends_wait = self.is_waiting and not self._is_skipped
-        self._is_skipped |= bool(self._exits or self.delivering)
+        ends_wait = self.is_waiting and not self.is_skipped
+        self.is_skipped |= bool(self._exits or self.delivering)
         self.awaits_forwarded = False
         return ends_wait
 
@@ -77,10 +73,10 @@ class LastReplies:
         """Records the exits of the jobs whose calls are settled."""
         for entry in list(self._exits):
             has_sandboxes = any(sandbox.placed for sandbox in entry.sandboxes.active)
-            if entry.sandboxes.are_awaited and has_sandboxes and not self._is_skipped:
+            if entry.sandboxes.are_awaited and has_sandboxes and not self.is_skipped:
                 continue
             busy = entry.calls.gateway if entry.calls and entry.calls.gateway.in_flight else None
-            if busy is None or (self._is_skipped and busy.stop(reads_replies=False)):
+            if busy is None or (self.is_skipped and busy.stop(reads_replies=False)):
                 self._exits.pop(entry)()
 
     def wait(
@@ -92,7 +88,7 @@ class LastReplies:
         while self._exits:
             if is_cancelled():
                 self.skip()
-            if notice_at is not None and (self._is_skipped or clock.monotonic_s() >= notice_at):
+            if notice_at is not None and (self.is_skipped or clock.monotonic_s() >= notice_at):
                 notice_at = None
                 announce(self.notice)
             self._process.wait(clock.monotonic_s() + _POLL_S)

@@ -233,13 +233,12 @@ def measure_kernel(kernel: str, fuel_limit: int, /) -> Measurement:
     """Runs one calibration microbenchmark; see `maxwell.energy.calibrate`."""
     from maxwell._native import measure
 
-    guest = {"hostcalls": "hello", "switch": "spin"}.get(kernel, kernel)
     if kernel == "switch":
         return _measure_switch(fuel_limit)
-    repeat = 1
+    guest, repeat = kernel, 1
     if kernel == "hostcalls":
         # The hello sample makes only a few host calls, so sum several runs.
-        repeat = max(1, min(200, fuel_limit // 100_000))
+        guest, repeat = "hello", max(1, min(200, fuel_limit // 100_000))
     before_ns = time.process_time_ns()
     runs = measure(
         sample_bytes(guest),

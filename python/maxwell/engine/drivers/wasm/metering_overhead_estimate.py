@@ -139,7 +139,7 @@ def sample(wasm: bytes, args: Sequence[str]) -> tuple[int, int]:
         if not first.completed and first.calls == 0:
             return 0, 0
         # Stop both runs at the same host call, even if the guest busy-waits on its clock.
-        calls = max(1, first.calls) if first.calls else None
+        calls = first.calls or None
         metered = measure(wasm, args=argv, calls_max=calls, repeat=3)
         unmetered = measure(wasm, args=argv, calls_max=calls, metered=False, repeat=3)
     except KernelError:

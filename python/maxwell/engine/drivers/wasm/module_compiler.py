@@ -22,6 +22,7 @@ from maxwell.errors import ConfigError, GuestError, ModuleError
 from maxwell.util.address_space import with_limit_hint
 from maxwell.util.cache_dir import CACHE_VARIABLE, make_cache
 from maxwell.util.clock import SYSTEM_CLOCK
+from maxwell.util.printable_text import escaped
 from maxwell.util.user_file_io import size_text
 
 if TYPE_CHECKING:
@@ -260,13 +261,9 @@ def _read_reply(name: str, path: Path, status: int, stdout: bytes, stderr: bytes
             ),
         )
     kind, message = reply.error
-    # The message can contain names from the module, so escape control characters.
-    message = "".join(
-        c if c.isprintable() else c.encode("unicode_escape").decode() for c in message
-    )
     hint = HINTS.get(kind)
     raise GuestError(
-        f"process {name!r}: {path}: {message}",
+        f"process {name!r}: {path}: {escaped(message)}",  # It can contain the module's names.
         code=KIND_CODES.get(kind, "MX1207"),
         hint=with_limit_hint(hint) if kind in {"engine", "bug"} else hint,
     )

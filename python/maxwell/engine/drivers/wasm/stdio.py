@@ -80,7 +80,7 @@ class GuestStreams:
     def input(self) -> Message:
         """Starts the input thread and returns the stdin settings for the spawn message."""
         self._ensure_thread("stdin", self._relay_stdin)
-        return {"relay": {"terminal": _is_terminal(self._stdin)}}
+        return {"relay": {"terminal": os.isatty(self._stdin)}}
 
     def write(self, stream: str, data: bytes) -> None:
         """Queues guest output without blocking."""
@@ -203,13 +203,6 @@ def standard_input(
     if path is not None:
         return {"file": work_dir.utf8_path(path)}
     return None if streams is None else streams.input()
-
-
-def _is_terminal(descriptor: int) -> bool:
-    try:
-        return os.isatty(descriptor)
-    except OSError:
-        return False
 
 
 def _writer(stream: TextIO | None) -> Callable[[bytes], object]:
