@@ -388,16 +388,10 @@ class GpuBilling(Subsystem):
                 f"its GPUs used {format_energy(-left)} more than the power cap allowed; "
                 + self._power_advice(job)
             )
-        elif can_repay:
-            charges.cut_off = _unreadable_status(
-                job,
-                None if room is None else balance + room,
-                self._engine.clock.source.monotonic_ns(),
-            )
         else:
-            charges.cut_off = _unreadable_status(
-                job, left, self._engine.clock.source.monotonic_ns()
-            )
+            now_ns = self._engine.clock.source.monotonic_ns()
+            with_top_ups = None if room is None else balance + room
+            charges.cut_off = _unreadable_status(job, with_top_ups if can_repay else left, now_ns)
 
     def _power_advice(self, job: _Job) -> str:
         if self._engine.economy.has_default_cap:

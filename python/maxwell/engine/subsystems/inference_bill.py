@@ -180,8 +180,8 @@ class InferenceBill:
             charged_credits=charged,
         )
 
-    def charge(self, call: InferenceCall) -> tuple[int, int]:
-        """Bills an inference call; returns the credits charged and the unpaid energy in µJ."""
+    def charge(self, call: InferenceCall, errno: int, reason: str) -> int:
+        """Bills and logs an inference call that has ended; returns the credits charged."""
         entry, event = call.entry, call.event
         energy_uj = call.run_uj + call.proof_uj
         charge = -(-energy_uj * max(1_000_000, event.price_ppm) // 1_000_000)
@@ -195,27 +195,22 @@ class InferenceBill:
         entry.inference.proof_uj += call.proof_uj
         entry.inference.uncollected_uj += energy_uj - burned
         entry.bill.host_premium_credits += charged - burned
-        return charged, energy_uj - burned
-
-    def log_call(
-        self, call: InferenceCall, errno: int, reason: str, charged: int, uncollected_uj: int
-    ) -> None:
-        """Logs a completed inference call."""
         self._engine.journal.event(
             "inference",
             self._engine.clock.elapsed_ns,
-            process=call.entry.name,
-            call=call.event.call,
+            process=entry.name,
+            call=event.call,
             model=call.model.name,
             tier=call.tier.value,
-            order=call.event.number,
+            order=event.number,
             batch=call.batch,
             macs=call.macs,
             cpu_ns=call.cpu_ns,
             run_uj=call.run_uj,
             proof_uj=call.proof_uj,
-            uncollected_uj=uncollected_uj,
+            uncollected_uj=energy_uj - burned,
             charged_credits=charged,
             errno=errno,
             why=reason,
         )
+        return charged

@@ -570,9 +570,7 @@ class InferenceSubsystem(Subsystem):
         data: bytes = b"",
         paid: int = 0,
     ) -> None:
-        charged, uncollected_uj = self._bill.charge(call)
-        self._bill.log_call(call, errno, why, charged, uncollected_uj)
-        refund = call.event.credits - charged
+        refund = call.event.credits - self._bill.charge(call, errno, why)
         self._responses.append(
             InferenceResponse(
                 entry=call.entry,
@@ -624,8 +622,7 @@ class InferenceSubsystem(Subsystem):
                 result = JobResult(cpu_ns=self._bill.estimate_cpu_ns(call))
             if result is not None:
                 self._bill.meter(call, result)
-            charged, uncollected_uj = self._bill.charge(call)
-            self._bill.log_call(call, _EIO, "its process ended", charged, uncollected_uj)
+            self._bill.charge(call, _EIO, "its process ended")
 
     def forget(self, entry: ProcessEntry) -> None:
         """Discards an exited process's signing key and its history of inference orders."""

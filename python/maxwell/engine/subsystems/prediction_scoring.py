@@ -127,7 +127,8 @@ class PredictionSubsystem(Subsystem):
             case PredictionsScored():
                 self.settle_block(entry, event)
             case PredictionsRejected():
-                self._on_rejected(entry, event, now_ns)
+                question = self._questions.name_of(entry.pid, event.question)
+                self._record_refused(entry, now_ns, question, "", event.why, count=event.count)
             case _:
                 raise InternalError(f"unexpected event for prediction scoring: {event!r}")
 
@@ -181,30 +182,24 @@ class PredictionSubsystem(Subsystem):
                 credits += result.score.paid_credits
                 self._record_claim(entry, result, now_ns)
             else:
-                entry.predictions.beliefs_refused += 1
-                self._journal.event(
-                    "refused_belief",
-                    now_ns,
-                    process=entry.name,
-                    question=result.question,
-                    line=result.line,
-                    why=result.why,
-                    count=1,
+                self._record_refused(
+                    entry, now_ns, result.question, result.line, result.why, count=1
                 )
         self._pay(entry, credits)
         return results
 
-    def _on_rejected(self, entry: ProcessEntry, event: PredictionsRejected, now_ns: int) -> None:
-        """Counts and logs predictions that the kernel rejected."""
-        entry.predictions.beliefs_refused += event.count
+    def _record_refused(
+        self, entry: ProcessEntry, now_ns: int, question: str, line: str, why: str, *, count: int
+    ) -> None:
+        entry.predictions.beliefs_refused += count
         self._journal.event(
             "refused_belief",
             now_ns,
             process=entry.name,
-            question=self._questions.name_of(entry.pid, event.question),
-            line="",
-            why=event.why,
-            count=event.count,
+            question=question,
+            line=line,
+            why=why,
+            count=count,
         )
 
     def _record_claim(self, entry: ProcessEntry, claim: Claim, now_ns: int) -> None:

@@ -179,13 +179,10 @@ class StdinSubsystem(Subsystem):
             # The reader has closed the pipe, so discard the input.
             stream.chunks.clear()
             stream.buffered_bytes = 0
-        if is_full:
-            with suppress(KeyError):
-                self._selector.get_key(pipe)
-                return
+        is_watched = pipe in self._selector.get_map()
+        if is_full and not is_watched:
             self._selector.register(pipe, selectors.EVENT_WRITE, stream)
-            return
-        with suppress(KeyError):
+        elif is_watched and not is_full:
             self._selector.unregister(pipe)
         if stream.at_eof and not stream.chunks:
             os.close(pipe)
