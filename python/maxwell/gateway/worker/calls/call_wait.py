@@ -20,7 +20,6 @@ from msgspec.structs import replace
 
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.rate_limit_ipc import PATIENCE_DIVISOR, UNKNOWN_PATIENCE_MS, Clearance
-from maxwell.gateway.worker.serving.connections import connection_of
 from maxwell.gateway.worker.serving.job_limits import is_disconnected
 from maxwell.units import NS_PER_S, format_duration
 
@@ -275,7 +274,7 @@ class CallWait:
             step_s = client.sign_interval_s if client.is_patient or needs_continue else math.inf
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(left_s, step_s, _SLEEP_S_MAX)):
-                    await connection_of(self._request).lost.wait()
+                    await self._request.writer.lost.wait()
                     return
             client.keep_alive()
             if needs_continue:

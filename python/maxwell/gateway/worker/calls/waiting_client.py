@@ -27,7 +27,6 @@ from maxwell.gateway.worker.serving.client_timeouts import (
     skips_interim_responses,
     skips_only_continue,
 )
-from maxwell.gateway.worker.serving.connections import connection_of
 from maxwell.gateway.worker.serving.job_limits import hold_bytes, is_disconnected, release_bytes
 from maxwell.gateway.worker.serving.request_parser import HTTP_1_1, Request
 
@@ -152,7 +151,7 @@ class WaitingClient:
         request = self._request
         if not self.is_patient or is_disconnected(request) or request.transport is None:
             return
-        if self.is_released or not connection_of(request).is_writable:
+        if self.is_released or not request.writer.is_writable:
             return
         if self._opening is None:
             request.transport.write(_INTERIM_RESPONSE)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 from multidict import CIMultiDict
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
     from maxwell._native import TextRelay
+    from maxwell.gateway.worker.calls.text_shortcut import TextShortcut
     from maxwell.gateway.worker.http_client.connection import ProviderConnection
     from maxwell.gateway.worker.http_client.pacing import StreamPoller
 
@@ -28,13 +29,6 @@ _COMPRESSION: Final = re.compile(r"\b(?:br|compress|deflate|gzip|zstd)\b", re.IG
 """Some proxies label a plain body with another `Content-Encoding`, such as `none` or `UTF-8`."""
 _CONTROLS_TO_SPACES: Final = bytes.maketrans(bytes([*range(32), 127]), b" " * 33)
 """The job's HTTP client may reject a header that has a control character."""
-
-
-class Shortcut(Protocol):
-    """Forwards parts of a body while its reader waits; see `TextShortcut`."""
-
-    def open(self, *, is_chunked: bool) -> TextRelay | None: ...
-    def close(self, relay: TextRelay, /) -> None: ...
 
 
 class Response:
@@ -116,7 +110,7 @@ class Response:
         while not self.status:
             await self._wait()
 
-    async def chunks(self, shortcut: Shortcut | None = None) -> AsyncIterator[bytes]:
+    async def chunks(self, shortcut: TextShortcut | None = None) -> AsyncIterator[bytes]:
         """Yields the body as it arrives, and raises the errors of `read_head`.
 
         Args:
@@ -232,7 +226,7 @@ class Response:
         self._message.close()
         self._wake()
 
-    async def _wait(self, shortcut: Shortcut | None = None) -> None:
+    async def _wait(self, shortcut: TextShortcut | None = None) -> None:
         if self._error is not None:
             raise self._error
         self._waiter, connection = self._loop.create_future(), self._connection

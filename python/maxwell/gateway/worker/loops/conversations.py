@@ -47,7 +47,7 @@ class Conversations:
         self.skipped_ns = 0
         self.branches: Final = Branches()
         self.limit_microusd: int | None = None
-        self.refuses_loops = False
+        self.may_soften = self.refuses_loops = False
         self.held_microusd: Final[dict[int, int]] = {}
         self.inherited_microusd: Final[dict[int, int]] = {}
         self.waiters: Final[dict[int, list[asyncio.Event]]] = {}
@@ -60,11 +60,11 @@ class Conversations:
         return self._clock() + self.skipped_ns
 
     def restore(self, setup: Setup) -> None:
-        """Takes in a job's limits, and the engine's copy unless a worker has passed on its own."""
+        """Takes in a job's limits, and the engine's copy of its conversations, before any call."""
         self.limit_microusd = setup.conversation_spend_max_microusd
         self.may_soften = setup.may_soften
         self.refuses_loops = setup.refuses_loops
-        for state in () if self._count else setup.conversations:
+        for state in setup.conversations:
             if state.name:
                 self._named.put(state.name, state, is_continued=state.requests > 1)
                 self.inherited_microusd[state.number] = state.spent_microusd
@@ -72,7 +72,7 @@ class Conversations:
                 branch = Branch(state)
                 branch.requests = state.requests
                 self.branches.put(branch, state.keys)
-        self._count = max(self._count, setup.last_conversation)
+        self._count = setup.last_conversation
 
     def follow(
         self, step: Step | None, name: str = ""

@@ -20,13 +20,11 @@ import hashlib
 import os
 import struct
 import time
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
-
     from maxwell.gateway.shared.server_processes import ServerProcesses
     from maxwell.gateway.worker.model_servers.server_gpus import ServerGpus
 
@@ -99,12 +97,16 @@ class CallShare:
         Raises:
             OSError: the shared file is unusable, or a card cannot be read.
         """
-        with self._locked() as state:
+        _lock(self._descriptor)
+        try:
+            state = self._load()
             is_reader = self._gpus is not None and self._gpus.reader_id == state.gpu_reader_id
             read_at_ns = state.gpu_read_at_ns if is_reader else state.read_at_ns
             if abs(time.monotonic_ns() - read_at_ns) > _READING_AGE_NS_MAX:
                 state = self._advance(state)
                 self._store(state)
+        finally:
+            fcntl.flock(self._descriptor, fcntl.LOCK_UN)
         self._latest = state
         if self._gpus is not None:
             self._gpus.check()
@@ -122,14 +124,6 @@ class CallShare:
         # This releases the call's byte and the file lock together.
         os.close(self._descriptor)
         return self._latest.per_call_ns - self._start.per_call_ns
-
-    @contextmanager
-    def _locked(self) -> Generator[_State]:
-        _lock(self._descriptor)
-        try:
-            yield self._load()
-        finally:
-            fcntl.flock(self._descriptor, fcntl.LOCK_UN)
 
     def _advance(self, state: _State) -> _State:
         """Divides the server's usage since the last reading among the calls in flight."""

@@ -40,7 +40,7 @@ from maxwell.gateway.worker.pricing.reply_bounds import find_context, find_reply
 from maxwell.units import format_power
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
 
     from maxwell.gateway.shared.price_list.contents import PriceList
     from maxwell.gateway.shared.rate_limit_ipc import StatedLimits
@@ -49,18 +49,6 @@ _CACHED_MODELS: Final = 1_000
 _FIRST_RESERVATION_MS: Final = 100
 """CPU time that a call to a metered server reserves at first: two polls of one busy core."""
 _LOCAL: Final = prices_from_tariff("local", TariffEntry(input_microusd=0, source="local model"), {})
-
-
-class TariffPatterns:
-    """The entry names with a wildcard, other than the fallback price."""
-
-    def __init__(self, names: Iterable[str]) -> None:
-        patterns = (name for name in names if "*" in name and name != FALLBACK_NAME)
-        self._patterns = sorted(patterns, key=lambda name: name.count("*") - len(name))
-
-    def matching(self, models: Sequence[str]) -> list[str]:
-        """Returns the patterns that match any of the names, those with the most text first."""
-        return [one for one in self._patterns if any(_matches(one, name) for name in models)]
 
 
 def _matches(pattern: str, name: str) -> bool:
@@ -144,7 +132,8 @@ class Tariff:
         self.price_list: Final = price_list
         self._entries = entries
         self._dearest = dearest_names(entries)
-        self._patterns = TariffPatterns(entries)
+        patterns = (name for name in entries if "*" in name and name != FALLBACK_NAME)
+        self._patterns = sorted(patterns, key=lambda name: name.count("*") - len(name))
         self._file = file
         self.terms = lru_cache(_CACHED_MODELS)(self._look_up)
 
@@ -218,10 +207,10 @@ class Tariff:
     ) -> ModelRates:
         is_latest = model.lower().endswith(":latest")
         names = [model, model.rpartition(":")[0] if is_latest else model]
-        patterns = self._patterns.matching(names)
+        patterns = self._patterns_for(names)
         if provider not in PROVIDERS:  # Two servers may sell one model at different prices.
             own = [f"{provider}/{name}" for name in names]
-            matching = self._patterns.matching(own)
+            matching = self._patterns_for(own)
             patterns = [*(one for one in matching if one.startswith(f"{provider}/")), *patterns]
             names = own + names
         alias = next((one.model for name in (*names, *patterns) for one in self._matches(name)), "")
@@ -253,7 +242,7 @@ class Tariff:
         if core_power_mw is not None and not (terms.is_published or _is_cloud(model, address)):
             terms = terms._replace(prices=_LOCAL, joules=metered_rates(core_power_mw).joules)
         # More specific entries override less specific ones.
-        patterns += self._patterns.matching([model]) if alias else []
+        patterns += self._patterns_for([model]) if alias else []
         for name in reversed([*names, model, listed_as, *patterns]):
             for entry in reversed(self._matches(name)):
                 terms = self._apply(name, model if name in patterns else name, entry, terms)
@@ -263,13 +252,15 @@ class Tariff:
         if terms.limits is None:
             # Harnesses spell a model with its provider, but send the name alone.
             full = [f"{provider}/{name}" for name in (*names, listed_as)]
-            prefixed = (
-                one for one in self._patterns.matching(full) if one.startswith(f"{provider}/")
-            )
+            prefixed = (one for one in self._patterns_for(full) if one.startswith(f"{provider}/"))
             keys = (*full, *prefixed, FALLBACK_NAME)
             stated = (entry.limits for key in keys for entry in self._matches(key))
             terms = terms._replace(limits=next(filter(None, stated), None))
         return terms
+
+    def _patterns_for(self, models: Sequence[str]) -> list[str]:
+        """Returns the wildcard entries that match any name, those with the most text first."""
+        return [one for one in self._patterns if any(_matches(one, name) for name in models)]
 
     def _matches(self, name: str) -> list[TariffEntry]:
         """Returns the entry with this exact spelling, then the dearest one in any case."""

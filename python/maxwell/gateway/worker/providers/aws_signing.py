@@ -95,28 +95,18 @@ async def authorize(
     for name in _SIGNATURE_HEADERS:
         headers.popall(name, None)
     is_token = headers.get("Authorization", "").startswith("Bearer ")
-    if provider.signing_keys and not is_token:
-        signed = {k.lower(): v for k, v in headers.items() if k.lower().startswith("x-amz")}
-        # Importing botocore and hashing a large body would block the event loop.
-        headers.update(
-            await asyncio.to_thread(
-                _sign, provider.signing_keys, region, service, method, url, signed, data
-            )
+    if is_token or not provider.signing_keys:
+        return
+    signed = {k.lower(): v for k, v in headers.items() if k.lower().startswith("x-amz")}
+
+    def sign() -> dict[str, str]:
+        auth, awsrequest, credentials = (
+            import_module(f"botocore.{name}") for name in ("auth", "awsrequest", "credentials")
         )
+        request = awsrequest.AWSRequest(method, url, signed, data)
+        identity = credentials.Credentials(*provider.signing_keys)
+        auth.SigV4Auth(identity, service, region).add_auth(request)
+        return dict(request.headers.items())
 
-
-def _sign(
-    keys: tuple[str, ...],
-    region: str,
-    service: str,
-    method: str,
-    url: str,
-    headers: dict[str, str],
-    data: bytes,
-) -> dict[str, str]:
-    auth, awsrequest, credentials = (
-        import_module(f"botocore.{name}") for name in ("auth", "awsrequest", "credentials")
-    )
-    request = awsrequest.AWSRequest(method, url, headers, data)
-    auth.SigV4Auth(credentials.Credentials(*keys), service, region).add_auth(request)
-    return dict(request.headers.items())
+    # Importing botocore and hashing a large body would block the event loop.
+    headers.update(await asyncio.to_thread(sign))

@@ -6,7 +6,6 @@ import asyncio
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Final
 
-from maxwell.gateway.worker.serving.connections import connection_of
 from maxwell.gateway.worker.serving.job_limits import is_disconnected
 from maxwell.gateway.worker.serving.request_parser import HTTP_1_1, Request
 
@@ -26,7 +25,7 @@ class ClientStream:
         self._request = request
         self.response = response
         self._transport = request.transport
-        self.connection: Final = connection_of(request)
+        self.connection: Final = request.writer
         self._is_chunked = False
         self._is_aborted = False
 

@@ -12,7 +12,6 @@ from maxwell.gateway.worker.serving.client_connection import Connection, Handler
 if TYPE_CHECKING:
     import socket
 
-    from maxwell.gateway.worker.serving.request_parser import Request
 
 JOB_CONNECTIONS_MAX: Final = 1_024
 """The official SDKs open at most 1,000 connections."""
@@ -56,10 +55,6 @@ class DescriptorPool:
         while self.free < needed and (self.spare or self.idle):
             next(iter(self.spare or self.idle)).abort()
         return self.free >= needed
-
-
-def connection_of(request: Request) -> Connection:
-    return request.writer
 
 
 class ConnectionGroup:

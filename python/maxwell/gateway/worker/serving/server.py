@@ -13,7 +13,7 @@ import selectors
 import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import cache, lru_cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -37,11 +37,7 @@ from maxwell.gateway.worker.http_client.pool import IdleLimits, UpstreamPool
 from maxwell.gateway.worker.parsing.offload import CHILDREN_MAX
 from maxwell.gateway.worker.pricing.published_rates import load
 from maxwell.gateway.worker.serving.client_response import ClientResponse
-from maxwell.gateway.worker.serving.connections import (
-    ConnectionGroup,
-    DescriptorPool,
-    connection_of,
-)
+from maxwell.gateway.worker.serving.connections import ConnectionGroup, DescriptorPool
 from maxwell.gateway.worker.serving.control_channel import ControlChannel
 from maxwell.gateway.worker.serving.http_helpers import KEY_HEADERS, refusal_response
 from maxwell.gateway.worker.serving.job_limits import BufferPool
@@ -237,7 +233,7 @@ class Server:
         """Serves a request. `owner` is the job whose Unix socket received it, if any."""
         route = find_route(request.method, request.path)
         key = _gateway_key(request) or route.key
-        connection = connection_of(request)
+        connection = request.writer
         try:
             number = await self._find_job(key) if owner is None else owner
             if number not in self._jobs and number in self._prefixes and not connection.is_aborted:
@@ -324,20 +320,10 @@ def run(
 ) -> None:
     """Serves until the control socket is closed, or the worker is retired."""
     meter = LoadMeter()
-    with asyncio.Runner(loop_factory=partial(asyncio.SelectorEventLoop, meter)) as runner:
-        runner.run(_serve(control, listener, doorbell, usage_directory, meter))
 
+    async def serve() -> None:
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(_THREADS_MAX))
+        with closing(ControlChannel(control, doorbell, usage_directory)) as channel:
+            await Server(channel, meter).serve(listener)
 
-async def _serve(
-    control: socket.socket,
-    listener: socket.socket,
-    doorbell: Doorbell,
-    usage_directory: Path | None,
-    meter: LoadMeter,
-) -> None:
-    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(_THREADS_MAX))
-    channel = ControlChannel(control, doorbell, usage_directory)
-    try:
-        await Server(channel, meter).serve(listener)
-    finally:
-        channel.close()
+    asyncio.run(serve(), loop_factory=partial(asyncio.SelectorEventLoop, meter))

@@ -37,6 +37,7 @@ from maxwell.gateway.worker.model_servers.transformers.worker_protocol import (
     encode,
     reply_decoder,
 )
+from maxwell.util.file_locks import is_locked
 from maxwell.util.framing import HEADER_BYTES, body_length
 
 if TYPE_CHECKING:
@@ -281,12 +282,9 @@ def is_slot_wanted(model: ServedTransformer) -> bool:
     if not model.slots_directory:
         return False
     try:
-        descriptor = _try_lock(Path(model.slots_directory) / _QUEUE_FILE)
+        return is_locked(Path(model.slots_directory) / _QUEUE_FILE)
     except OSError:
         return False
-    if descriptor is not None:
-        os.close(descriptor)
-    return descriptor is None
 
 
 def _try_lock(path: Path) -> int | None:
