@@ -1,4 +1,4 @@
-"""Gateway adapters for OpenAI-compatible completions, responses and embeddings."""
+"""Gateway adapters for OpenAI-compatible completions, responses, searches and embeddings."""
 
 from __future__ import annotations
 
@@ -324,6 +324,27 @@ class Compaction(Responses):
         super().inspect(request)
         longest = UNBOUNDED_TOKENS if request.references else request.input_tokens
         request.output_floor = min(longest, _COMPACTED_TOKENS_MAX)
+
+
+class CodexSearch(ApiAdapter):
+    """Adapter for OpenAI's `POST /alpha/search`, which Codex requests between its model calls.
+
+    The endpoint reports no usage, so a request costs the fee of one call of the web search tool.
+    Its results are billed as input of the model call that reads them.
+    """
+
+    operation = "execute_tool"
+
+    def inspect(self, request: ModelRequest) -> None:
+        """Bounds the cost by the fee. `max_output_tokens` only limits the size of the results."""
+        request.input_tokens = 0
+        request.search = WebSearch(1, bills_results=False)
+
+    def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
+        """Counts one search, unless it failed."""
+        if not response or response.get("error"):
+            return None
+        return Usage([("", {"input_tokens": 0, "output_tokens": 0, "web_searches": 1})])
 
 
 class Embeddings(ApiAdapter):

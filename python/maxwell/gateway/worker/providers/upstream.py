@@ -17,6 +17,7 @@ from yarl import URL
 
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.providers import (
+    ANTHROPIC,
     AZURE,
     BEDROCK,
     OPENAI,
@@ -38,7 +39,7 @@ from maxwell.gateway.worker.serving.http_helpers import read_response, upstream_
 from maxwell.records.recordings import UNRECORDED
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Awaitable, Mapping
 
     from maxwell.gateway.shared.billing_ipc import Provider
     from maxwell.gateway.worker.http_client.pool import UpstreamPool
@@ -53,6 +54,8 @@ _SUBSTITUTES_MAX: Final = 100
 _USUAL_OUTPUT_TOKENS_MIN: Final = 1_024
 _COUNT_TIMEOUT_S: Final = 30.0
 _COUNT_KEYS: Final = ("input_tokens", "totalTokens", "inputTokens")
+_SLOTS_TIMEOUT_S: Final = 2.0
+_SLOTS_MAX: Final = 4_096
 _ERROR_BYTES_MAX: Final = 1 << 20
 _WAITING_FACTOR: Final = 6
 """While its client waits, a paid call's provider may be silent for this many read timeouts."""
@@ -394,37 +397,53 @@ class Upstream:
         moved[name] = f"Bearer {key}" if name == "Authorization" else key
         return moved
 
-    async def get(self, request: Request, path: str, timeout_s: float) -> tuple[int, Json]:
-        """Returns the status and the object at a path outside `/v1`; 0 if the request fails."""
-        try:
-            async with asyncio.timeout(timeout_s):
-                sending = self.send(
-                    request, path, b"", is_extra=True, is_unversioned=True, method="GET"
-                )
-                with closing(await sending) as response:
-                    data = await read_response(response)
-        except ProviderError, TimeoutError, Refusal:
-            return 0, {}
-        return response.status, {} if is_large(data) else as_object(decode(data))
+    def may_have_slots(self, model: str) -> bool:
+        """Returns whether a provider that has not been asked yet is, or may be, llama.cpp."""
+        if self.slots is not None or not (self.is_generic or self.name == ANTHROPIC):
+            return False
+        is_local = self.address.startswith("http:") and not self.terms(model).is_published
+        return is_local or self.is_llama_cpp
+
+    async def probe_slots(self, request: Request) -> None:
+        """Asks the server for `slots`. They stay unknown while llama.cpp is loading its model."""
+        async with self.lock("slots"):
+            if self.slots is not None:
+                return
+            sending = self.send(
+                request, "/props", b"", is_extra=True, is_unversioned=True, method="GET"
+            )
+            status, data = await _read_extra(sending, _SLOTS_TIMEOUT_S)
+            if status != 503 or not self.is_llama_cpp:
+                self.slots = min(_SLOTS_MAX, as_count(_small_object(data).get("total_slots")))
 
     async def count_tokens(self, request: Request, path: str, body: bytes) -> int | None:
         """Calls a token-count endpoint; returns None if it is missing or fails."""
         if path in self._missing_paths:
             return None
-        try:
-            async with asyncio.timeout(_COUNT_TIMEOUT_S):
-                with closing(await self.send(request, path, body, is_extra=True)) as response:
-                    data = await read_response(response)
-        except ProviderError, TimeoutError, Refusal:
-            return None
+        sending = self.send(request, path, body, is_extra=True)
+        status, data = await _read_extra(sending, _COUNT_TIMEOUT_S)
         # A 404 may only mean that this request names an unknown model or file.
-        is_absent = response.status in {404, 405, 501} and not re.search(
+        is_absent = status in {404, 405, 501} and not re.search(
             rb"model|_id|\bid\b|file", data[:_ERROR_BYTES_MAX]
         )
         if is_absent and len(self._missing_paths) < _MODELS_MAX:
             self._missing_paths.add(path)
-        found = as_object(decode(data)) if response.status == 200 and not is_large(data) else {}
+        found = _small_object(data) if status == 200 else {}
         return as_count(next((found[key] for key in _COUNT_KEYS if key in found), 0)) or None
+
+
+async def _read_extra(sending: Awaitable[Response], timeout_s: float) -> tuple[int, bytes]:
+    """Returns the status and the body for a request of the gateway's own; 0 if it fails."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            with closing(await sending) as response:
+                return response.status, await read_response(response)
+    except ProviderError, TimeoutError, Refusal:
+        return 0, b""
+
+
+def _small_object(data: bytes) -> Json:
+    return {} if is_large(data) else as_object(decode(data))
 
 
 def provider_at(address: str) -> str:

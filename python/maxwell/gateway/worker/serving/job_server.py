@@ -34,7 +34,6 @@ from maxwell.gateway.worker.calls.uncounted_requests import DETACHED, UncountedR
 from maxwell.gateway.worker.loops.conversations import Conversations
 from maxwell.gateway.worker.loops.steps import latest_step
 from maxwell.gateway.worker.model_servers.metered_call import ModelServerCall
-from maxwell.gateway.worker.model_servers.slot_probe import may_have_slots, probe_slots
 from maxwell.gateway.worker.parsing.large_requests import parse_body, requested_model, with_history
 from maxwell.gateway.worker.parsing.settings_cache import SettingsCache
 from maxwell.gateway.worker.pricing.list_watcher import WATCHER
@@ -314,8 +313,8 @@ class JobServer:
         if needs_price:
             self._check_prices(parsed, upstream, account)
         await add_earlier_output(route.api, parsed, upstream)
-        if may_have_slots(upstream, parsed.model):
-            await probe_slots(request, upstream)
+        if upstream.may_have_slots(parsed.model):
+            await upstream.probe_slots(request)
         call_type = PaidCall if upstream.core_power_mw is None else ModelServerCall
         operation = route.api.operation
         step = await with_history(

@@ -22,7 +22,6 @@ from maxwell.gateway.shared.providers import (
 from maxwell.gateway.worker.protocols import (
     anthropic,
     bedrock,
-    codex_search,
     decisions,
     gemini,
     gemini_interactions,
@@ -69,7 +68,7 @@ _ENDPOINTS: Final[dict[str, list[tuple[str, str, ApiAdapter | None]]]] = {
         ("POST", "/completions|/fim/completions", openai.Completions()),
         ("POST", "/responses", RESPONSES),
         ("POST", "/responses/compact", openai.Compaction()),
-        ("POST", "/alpha/search", codex_search.Search()),
+        ("POST", "/alpha/search", openai.CodexSearch()),
         ("POST", "/decisions", decisions.OpenAIDecisions()),
         ("POST", "/embeddings", EMBEDDINGS),
         ("POST", "/images/generations|/images/edits", openai_media.Images()),
