@@ -14,6 +14,7 @@ import msgspec
 from maxwell.gateway.worker.parsing.json_values import as_object, as_objects, as_text
 from maxwell.gateway.worker.protocols.bedrock_text import METRICS
 from maxwell.gateway.worker.transcripts.event_merge import without
+from maxwell.gateway.worker.transcripts.stream_formats import ITEM_TEXTS, PART_TEXTS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -21,19 +22,6 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.parsing.json_values import Json
 
 _MESSAGE_ENDINGS: Final = ("stop_reason", "stop_sequence", "stop_details")
-_ITEM_TEXTS: Final = {
-    "function_call": ("function_call_arguments", "arguments"),
-    "mcp_call": ("mcp_call_arguments", "arguments"),
-    "custom_tool_call": ("custom_tool_call_input", "input"),
-    "code_interpreter_call": ("code_interpreter_call_code", "code"),
-}
-_PART_TEXTS: Final = {
-    "output_text": ("output_text", "text"),
-    "refusal": ("refusal", "refusal"),
-    "reasoning_text": ("reasoning_text", "text"),
-    "summary_text": ("reasoning_summary_text", "text"),
-}
-"""For each type of a response's items and parts, the name of its deltas and their field."""
 _PART_EVENTS: Final = {"summary": "reasoning_summary_part", "content": "content_part"}
 _CONVERSE_ENDINGS: Final = ("stopReason", "additionalModelResponseFields")
 _BASE64_PIECE: Final = re.compile(r"[^=]+=*")
@@ -159,8 +147,8 @@ def _item_events(item: Json) -> Iterator[Json]:
     kind = as_text(item.get("type"))
     start: Json = {"status": "in_progress"} if "status" in item else {}
     events: list[Json] = []
-    if kind in _ITEM_TEXTS:
-        name, key = _ITEM_TEXTS[kind]
+    if kind in ITEM_TEXTS:
+        name, key = ITEM_TEXTS[kind]
         start[key] = ""
         events += _text_events(name, key, item)
     for key, name in _PART_EVENTS.items() if kind in ("message", "reasoning") else ():
@@ -176,8 +164,8 @@ def _item_events(item: Json) -> Iterator[Json]:
 def _part_events(name: str, part: Json) -> Iterator[Json]:
     start: Json = {key: [] for key in ("annotations", "logprobs") if part.get(key)}
     events: list[Json] = []
-    if (kind := as_text(part.get("type"))) in _PART_TEXTS:
-        text_name, key = _PART_TEXTS[kind]
+    if (kind := as_text(part.get("type"))) in PART_TEXTS:
+        text_name, key = PART_TEXTS[kind]
         start[key] = ""
         delta, done = _text_events(text_name, key, part)
         added = {"type": "response.output_text.annotation.added"}

@@ -35,16 +35,20 @@ _CONVERSE_EVENTS: Final = frozenset(
     {"messageStart", "contentBlockStart", "contentBlockDelta", "contentBlockStop", "messageStop"}
 )
 _RESPONSE_PARTS: Final = {"content_index": "content", "summary_index": "summary"}
-_RESPONSE_TEXTS: Final = {
-    "function_call_arguments": "arguments",
-    "mcp_call_arguments": "arguments",
-    "custom_tool_call_input": "input",
-    "code_interpreter_call_code": "code",
-    "refusal": "refusal",
-    "output_text": "text",
-    "reasoning_text": "text",
-    "reasoning_summary_text": "text",
+ITEM_TEXTS: Final = {
+    "function_call": ("function_call_arguments", "arguments"),
+    "mcp_call": ("mcp_call_arguments", "arguments"),
+    "custom_tool_call": ("custom_tool_call_input", "input"),
+    "code_interpreter_call": ("code_interpreter_call_code", "code"),
 }
+PART_TEXTS: Final = {
+    "output_text": ("output_text", "text"),
+    "refusal": ("refusal", "refusal"),
+    "reasoning_text": ("reasoning_text", "text"),
+    "summary_text": ("reasoning_summary_text", "text"),
+}
+"""For each type of a response's items and parts, the name of its deltas and their field."""
+_RESPONSE_TEXTS: Final = dict([*ITEM_TEXTS.values(), *PART_TEXTS.values()])
 """The field that each kind of delta continues."""
 
 
