@@ -44,6 +44,7 @@ class CallBounds:
     """The cost bounds of one model call.
 
     Attributes:
+        parsed: the call's request, which `api` has read and `upstream` will get.
         at: the time used to look up prices, for both the reservation and the bill.
         digest: the key under which to remember the call's input size; may be empty.
         input_tokens: the tightest known bound on the input.

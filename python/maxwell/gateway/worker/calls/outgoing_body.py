@@ -27,11 +27,10 @@ from maxwell.gateway.worker.providers.token_limit_errors import TokenLimitError,
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from maxwell.gateway.worker.calls.call_bounds import CallBounds
     from maxwell.gateway.worker.calls.discounts import CallDiscounts
     from maxwell.gateway.worker.calls.reservation import Reserved
-    from maxwell.gateway.worker.parsing.model_request import ModelRequest
-    from maxwell.gateway.worker.protocols.base import ApiAdapter, StreamState, Usage
-    from maxwell.gateway.worker.providers.upstream import Upstream
+    from maxwell.gateway.worker.protocols.base import StreamState, Usage
     from maxwell.records.model_bill import ChangeKind, RequestChange
 
 _REJECTED: Final = frozenset({400, 402, 404, 413, 422, 429})
@@ -70,16 +69,15 @@ class OutgoingBody:
 
     def __init__(
         self,
-        api: ApiAdapter,
-        request: ModelRequest,
-        upstream: Upstream,
+        bounds: CallBounds,
         reserved: Reserved,
         rationed_max: int | None,
         discounts: CallDiscounts,
         *,
         may_ration: bool,
     ) -> None:
-        self._api = api
+        request, upstream = bounds.parsed, bounds.upstream
+        self._api = bounds.api
         self._discounts = discounts
         self._request = request
         if upstream.sends_usage:

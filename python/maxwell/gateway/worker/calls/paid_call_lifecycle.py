@@ -265,13 +265,7 @@ class PaidCall:
                 self._cache.on_reserved(self._reserved)
             rationed_max = self._demand.rationed_max() if wait.clearance.lacks_tokens else None
             self._body = OutgoingBody(
-                self._api,
-                parsed,
-                upstream,
-                self._reserved,
-                rationed_max,
-                self._discounts,
-                may_ration=may_ration,
+                self._bounds, self._reserved, rationed_max, self._discounts, may_ration=may_ration
             )
             with flex.attempt(self._reserved.number) if flex else nullcontext():
                 try:
