@@ -53,8 +53,10 @@ def _arrival(version: CodeVersion) -> str:
     if version.is_unplanned:
         return f"from an edit after {verdicts}, which running attempts may have seen"
     names = escaped(", ".join(version.changed_env))
-    parts = [names and f"with another {names}", version.scored_before and f"after {verdicts}"]
-    return " ".join(part for part in parts if part)
+    parts = [f"with another {names}"] if names else []
+    if version.scored_before:
+        parts.append(f"after {verdicts}")
+    return " ".join(parts)
 
 
 def _version_text(version: CodeVersion) -> str:
