@@ -1,13 +1,13 @@
 """Experiments that compare Maxwell's auction with schedulers that ignore the value of work.
 
-The function `scientist_vs_leech`, in `scheduler_comparison`, runs productive guests (scientists)
-and wasteful ones (leeches) under each scheduler and compares verified results per joule. The
-function `leech_sweep`, in `scheduler_comparison_sweep`, repeats it over leech counts and seeds.
-Both run real guests on the local machine.
+`scheduler_comparison` runs real Wasm guests under each scheduler, and compares verified results per
+joule. *Scientists* search for primes. *Leeches*, or parasites, waste energy: a `miner` hashes,
+`spin` loops, and an `imitator` copies paid results and guesses. A *lane* is one core's guests.
 
-Baseline guests report results through a Wasm ring buffer that is read ten times per second, because
-a Python host function would slow them down. The quota baseline uses cgroup bandwidth control where
-permitted, and signals otherwise.
+A *side* is one of the things compared. `market` and `equal-bids` run under Maxwell, and the others
+(the *baselines*) as OS processes. Under Linux's fair scheduler, `metered` counts Wasm fuel as
+Maxwell does, and `unmetered` does not. `baseline_schedulers` has `quota`, `stride` and `allowance`.
+`honest_inference_*` and `heat` have their own reports; the other experiments return a `Finding`.
 """
 
 from __future__ import annotations

@@ -27,9 +27,9 @@ if TYPE_CHECKING:
 
 type FundingSource = Literal["results", "elsewhere"]
 SIDES: Final = ("equal shares", "lottery", "market", "market, weighed")
-PAYS: Final = {"results": "40 mJ", "elsewhere": "1 uJ"}
+PAYS: Final = {"results": "40 mJ", "elsewhere": "1 uJ"}  # With 1 µJ, results earn almost nothing.
 BITS_PER_JOULE: Final = 100
-_ONE: Final = 1 << 32
+_ONE: Final = 1 << 32  # One bit in the fixed-point format of `bits_q32`.
 
 
 class RunMetrics(msgspec.Struct, frozen=True, kw_only=True):
@@ -120,7 +120,7 @@ def _run(side: str, seed: int, money: FundingSource, temperature_log2: int) -> R
     keys: dict[str, object] = {}
     if side == "market, weighed":
         data["node"]["quality_bits_per_joule"] = BITS_PER_JOULE
-    elif side != "market":
+    elif side != "market":  # Fixed bids. Funds of 1 J limit an agent to its share, and 9 J do not.
         data["node"]["temperature_log2"] = 0
         data["reward"][0]["pays"] = PAYS["elsewhere"]
         keys = {"bid_ppm": 1_000_000, "funds": "1 J" if side == "equal shares" else "9 J"}

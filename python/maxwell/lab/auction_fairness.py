@@ -33,7 +33,7 @@ REFUND_FRACTION: Final = 0.3
 """Fraction of the auction premium that is refunded."""
 BID_UPDATE_SLICES: Final = 10
 """Number of slices between bid updates."""
-CALM: Final = 0.1
+CALM: Final = 0.1  # An account's true urgency is either this or 1.
 DEFAULT_URGENCY: Final = 0.5
 """Default urgency. A process that declares less counts as calm."""
 URGENCY_PERIOD_SLICES: Final = 50
@@ -106,6 +106,7 @@ def economy(
         rows.append(Row(name, (min(least), long, float(waits[-1]), None, None, None)))
     for seed in seeds:
         honest["stride", seed] = stride(seed, turns=turns)
+    # By strategy: account 0's value relative to its honest run, in the market and under stride.
     gains: dict[str, tuple[float, float]] = {}
     for name in (*STRATEGIES, SPLIT):
         found: dict[str, list[float]] = {"market": [], "stride": [], "others": []}
@@ -122,6 +123,7 @@ def economy(
         rows.append(
             Row(name, (None, None, None, gains[name][0], fmean(found["others"]), gains[name][1]))
         )
+    # By seed: the factor by which weights raise the total value, and `SILENT`'s gain without them.
     unweighted: list[tuple[float, float]] = []
     for seed in seeds:
         report_progress("unweighted low-urgency bids", seed)
@@ -203,7 +205,7 @@ def market(
     """
     clocks = Random(f"clocks/{seed}")  # noqa: S311
     urgencies = urgency_schedule(seed, turns)
-    owners = list(range(ACCOUNTS)) + [0] * (parts - 1)
+    owners = list(range(ACCOUNTS)) + [0] * (parts - 1)  # The account behind each bidder.
     shares = [income / sum(incomes) for income in incomes]
     shares[0] /= parts
     shares += [shares[0]] * (parts - 1)
@@ -221,13 +223,13 @@ def market(
                 among = parts if owner == 0 else 1
                 purses[bidder] += BID_UPDATE_SLICES * shares[bidder] + refund / ACCOUNTS / among
                 urgency = urgencies[owner][turn // URGENCY_PERIOD_SLICES]
-                says = declares[urgency == CALM] if owner == 0 else urgency
-                worth = says * purses[bidder] / HORIZON
-                wanted = max(1.0, worth)
-                weight = min(1.0, worth) if is_weighted and says < DEFAULT_URGENCY else 1.0
+                declared = declares[urgency == CALM] if owner == 0 else urgency
+                worth = declared * purses[bidder] / HORIZON
+                bid = max(1.0, worth)  # The floor price is 1.
+                weight = min(1.0, worth) if is_weighted and declared < DEFAULT_URGENCY else 1.0
                 auction.set_quality(bidder, int(max(WEIGHT_MIN, weight) * PPM))
-                auction.bid(bidder, int(wanted * PPM))
-                can_pay = purses[bidder] >= BID_UPDATE_SLICES * wanted and says > 0
+                auction.bid(bidder, int(bid * PPM))
+                can_pay = purses[bidder] >= BID_UPDATE_SLICES * bid and declared > 0
                 (auction.wake if can_pay else auction.sleep)(bidder)
         for sold in auction.decide():
             price = sold.price_ppm / PPM
@@ -250,14 +252,14 @@ def stride(
     del incomes  # Stride scheduling ignores income.
     urgencies = urgency_schedule(seed, turns)
     owners = list(range(ACCOUNTS)) + [0] * (parts - 1)
-    passes = [0.0] * len(owners)
+    passes = [0.0] * len(owners)  # The lowest runs next, and then grows by 1 / its tickets.
     out = _Tally()
     for turn in range(turns):
         next_one = min(range(len(owners)), key=passes.__getitem__)
         owner = owners[next_one]
         urgency = urgencies[owner][turn // URGENCY_PERIOD_SLICES]
-        says = declares[urgency == CALM] if owner == 0 else urgency
-        passes[next_one] += 1 / max(says, CALM / 10)
+        declared = declares[urgency == CALM] if owner == 0 else urgency
+        passes[next_one] += 1 / max(declared, CALM / 10)
         out.serve(owner, turn, urgency)
     return out.outcome()
 

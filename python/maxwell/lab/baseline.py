@@ -111,6 +111,7 @@ class BaselineRunner:
     # Startup.
 
     def _start(self) -> None:
+        """Has a fork server (the zygote) start the guests. Each stops itself once it is ready."""
         cores = sorted(os.sched_getaffinity(0))
         guests = self._plan.guests()
         pipes = [os.pipe() for _ in guests]
@@ -191,7 +192,7 @@ class BaselineRunner:
         for worker in self._workers:
             lanes[worker.spec.lane].append(worker)
         next_tick = next_read = next_show = next_check = time.monotonic_ns()
-        best_uj, moved_s = 0, time.monotonic()
+        best_uj, moved_s = 0, time.monotonic()  # The energy so far, and when it last grew.
         self._scheduler.start(lanes)
         while True:
             # Poll instead of blocking on the pipes: waking a blocked reader would cost the guest

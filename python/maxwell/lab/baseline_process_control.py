@@ -33,7 +33,7 @@ class Worker:
         """CPU time that the process used before `reset_clock` was called."""
 
     def reset_clock(self) -> None:
-        """Resets the CPU time counter."""
+        """Counts the CPU time so far as start-up, which `cpu_ns` then excludes."""
         self.startup_ns = self._clock.read()
 
     def cpu_ns(self) -> int:

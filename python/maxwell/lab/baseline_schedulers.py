@@ -59,7 +59,7 @@ class Quota(Scheduler):
     def __init__(self, groups: CpuGroups | None) -> None:
         self._groups = groups
         self._lanes: list[list[Worker]] = []
-        self._used_ns: dict[int, int] = {}
+        self._used_ns: dict[int, int] = {}  # By PID: the CPU time at the start of this period.
         self._halted: set[int] = set()
         self._period_end_ns = 0
         means = groups.description if groups is not None else "SIGSTOP and SIGCONT"

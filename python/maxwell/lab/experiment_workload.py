@@ -31,7 +31,7 @@ MODULES: Final = {
 
 FUNDS_UJ: Final = 500_000
 """Initial budget of every workload (0.5 J), which was sufficient in simulation."""
-HORIZON_UJ: Final = 125_000
+HORIZON_UJ: Final = 125_000  # An automatic bid is urgency × balance / this horizon.
 PAYS_OVER_COST: Final = 2
 """Reward per result, as a multiple of its cost to a scientist running alone."""
 JOULES_PER_CORE_DEFAULT: Final = 60.0

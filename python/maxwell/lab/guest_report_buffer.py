@@ -39,6 +39,8 @@ _TRAMPOLINE: Final = """(module
   (func (export "report") (type $report)
     (call_indirect (type $report) (local.get 0) (local.get 1) (i32.const 0))))"""
 
+# A slot holds a 4-byte length and a line. `report` returns a negated WASI error number for a line
+# that is too long (-35), a line outside the guest's memory (-21) or a full ring (-6).
 _RING: Final = f"""(module
   (import "guest" "memory" (memory $guest 0))
   (memory $ring (export "ring") 5 5)
@@ -82,7 +84,7 @@ class ReportRing:
         self._table = table
         self._memory: wasmtime.Memory | None = None
         self._base = 0
-        self._taken = 0
+        self._taken = 0  # The read counter. Like the write counter, it wraps at 2^32.
 
     def bind(self, memory: wasmtime.Memory) -> None:
         """Connects the ring to the guest's memory after instantiation."""

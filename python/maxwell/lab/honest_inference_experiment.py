@@ -112,7 +112,7 @@ def thinker_vs_miner(
     """Runs an honest inference guest against cheating and wasteful guests, once per seed.
 
     Args:
-        tier: the sponsor's verification tier, `T0` or `T3`.
+        tier: the sponsor's verification tier. `T0` trusts the node, and `T3` requires a proof.
         seconds: maximum duration of each run.
         cells: cores for guests; the prover uses the rest.
         deterministic: use virtual time and modelled energy, for tests.
@@ -197,7 +197,7 @@ def _sample_balances(purses: dict[str, list[tuple[int, int]]], t_ns: int, rows: 
     for row in cast("list[list[str]]", rows):
         known = purses[row[0]]
         if not known or t_ns - known[-1][0] >= NS_PER_S // 2:
-            known.append((t_ns, int(row[4])))
+            known.append((t_ns, int(row[4])))  # A row starts: name, state, bid, price, balance.
 
 
 def _guest_result(

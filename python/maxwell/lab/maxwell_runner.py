@@ -150,6 +150,7 @@ def _side(
     guests = plan.guests()
     # Cell CPU time includes auctions and settlement but excludes startup.
     cells_ns = sum(cell.cpu_ns for cell in report.record.cells)
+    # Under Maxwell, the sponsor knows each guest by its position in the fleet, not by its name.
     order = {guest.name: number for number, guest in enumerate(guests, start=1)}
     return Side(
         side=side,

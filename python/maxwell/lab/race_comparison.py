@@ -48,7 +48,7 @@ SIDES: Final[dict[str, Side]] = {MAXWELL: "maxwell", ASHA: "optuna"}
 
 
 class Strategy(NamedTuple):
-    """One row of the comparison."""
+    """One row of the comparison. If `is_heavy`, its trials have scikit-learn's start-up cost."""
 
     run: Callable[[Search], object]
     is_one_process: bool = False
@@ -94,6 +94,7 @@ def compare(
     """
     if importlib.util.find_spec("optuna") is None:
         raise LabError("this experiment requires Optuna", hint=f"run `{extra_command('lab')}`")
+    # A draw, or order, is a random sample of a task's recordings, which one search goes through.
     draws: dict[str, list[list[Recording]]] = {task: [] for task in TASKS}
     count = max(TARGET_RANK, round(DRAWN_SHARE * configurations))
     with pinned_workers() as workers:
@@ -146,6 +147,7 @@ def record(task: str, seed: str, steps: int) -> Recording:
     )
     if done.returncode:
         raise LabError(f"the {task} task failed: {done.stderr.strip()[-500:]}")
+    # Each line is `CPU_NS MEMORY_BYTES loss=LOSS`. The first follows start-up, and has no loss.
     lines = [line.split() for line in done.stdout.splitlines()]
     used_uj = [int(fields[0]) * CORE_POWER_MW // 1_000_000 for fields in lines]
     curve = Curve(
@@ -203,7 +205,7 @@ def _live(
     workers: Executor, draws: Sequence[Sequence[Recording]], replayed: dict[str, list[float]]
 ) -> tuple[list[Row], list[str]]:
     """Runs each order under both tools; returns the rows and the conclusions."""
-    # These searches end at their first value. The first round fills caches.
+    # These searches end at their first value, to show the fixed cost. The first round fills caches.
     shortest = [_plan(side, draws[0], sys.float_info.max) for side in SIDES.values()]
     list(workers.map(measure, shortest))
     fixed = list(workers.map(measure, shortest))

@@ -87,7 +87,7 @@ def _asha(plan: Plan) -> Bill:
                 lived_s = time.monotonic() - start_s
                 rents_uj.append(round(lived_s * rent_per_second(plan.memory_bytes[trial])))
 
-    lengths = [Curve(0, 0, (), range(plan.steps))] * len(plan.commands)
+    lengths = [Curve(0, 0, (), range(plan.steps))] * len(plan.commands)  # Only the length is read.
     is_reached = optuna_search("asha", lengths, plan.target, run)
     return Bill(children_uj(), sum(rents_uj), is_reached)
 

@@ -58,7 +58,7 @@ class Search:
         self.is_reached = False
         self.target = target
         self._is_one_process = is_one_process
-        self._rent_per_s: dict[int, int] = {}
+        self._rent_per_s: dict[int, int] = {}  # Has the *resident* trials, whose processes exist.
 
     def step(self, trial: int) -> tuple[int, float]:
         """Runs a trial until its next value; returns the CPU energy of the step and the value."""
@@ -103,7 +103,7 @@ def maxwell_race(
     knows_target: bool = True,
     budget_uj: int | None = None,
 ) -> None:
-    """Replays the turns, stops and restarts of a race with one slot."""
+    """Replays a race on one core: the real `Policy` stops trials and chooses whose turn is next."""
     trials = [Progress() for _ in search.curves]
     policy = Policy(
         trials,
@@ -115,7 +115,7 @@ def maxwell_race(
     )
     rent_uj_per_s = median(rent_per_second(curve.memory_bytes) for curve in search.curves)
     policy.update_costs(rent_ratio=rent_uj_per_s / (CORE_POWER_MW * 1_000))
-    places = RESIDENT_DEFAULT if may_pause else 1
+    places = RESIDENT_DEFAULT if may_pause else 1  # How many trials may be resident at once.
     while not search.is_reached and (budget_uj is None or search.used_uj < budget_uj):
         for stop in policy.stops(is_full=search.resident >= places):
             search.stop(stop.trial)

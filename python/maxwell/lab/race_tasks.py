@@ -119,7 +119,7 @@ def routing(rng: random.Random) -> Iterator[float]:
             i = int(rng.random() * 298)
             j = min(299, i + 2 + int(rng.random() * span))
             p, q, r, s = tour[i - 1], tour[i], tour[j - 1], tour[j]
-            longer = abs(p - r) + abs(q - s) - abs(p - q) - abs(r - s)
+            longer = abs(p - r) + abs(q - s) - abs(p - q) - abs(r - s)  # If q to r is reversed.
             if longer < -temperature * math.log(1 - rng.random()):
                 tour[i:j] = tour[i:j][::-1]
         temperature *= cooling

@@ -5,7 +5,7 @@ Each task bids its value per joule. The run is then repeated at twice the effici
 
 - **Without a cap**, every task runs if its value covers its energy.
 - **With a cap**, the reference auction (`maxwell.market.reference`) sells a fixed amount of energy
-per   epoch, and unserved tasks time out.
+  per epoch, and unserved tasks time out.
 
 The experiment also runs a real node in virtual time with a `power` cap. Four workloads with equal
 incomes search for primes. In the second run, finding a prime takes half as many divisions.
@@ -147,12 +147,13 @@ def simulate_demand(
     """Simulates task arrivals and scheduling at one efficiency."""
     # Separate random streams ensure that both efficiencies see the same tasks.
     values, clocks = Random(f"values/{seed}"), Random(f"clocks/{seed}")  # noqa: S311
+    # At first, only the share `VALUE_MIN**elasticity` of each epoch's arrivals is worth running.
     arrivals = DEMAND * CAP / WORK / VALUE_MIN**elasticity
     auction = Auction(draw=lambda _account, _wins: clocks.expovariate(1.0))
     waiting: dict[int, tuple[int, int]] = {}
     """Each waiting task's remaining joules and timeout epoch."""
     need = WORK // efficiency
-    number, owed, joules, done = 0, 0.0, 0, 0
+    number, owed, joules, done = 0, 0.0, 0, 0  # `owed` carries a fraction of an arrival forward.
     for epoch in range(epochs):
         owed += arrivals
         while owed >= 1:
@@ -168,7 +169,7 @@ def simulate_demand(
             auction.enter(number)
             auction.bid(number, int(min(value, 256) * PPM))
             auction.wake(number)
-        for _ in range(CAP if is_capped else 0):
+        for _ in range(CAP if is_capped else 0):  # Each auction sells one joule.
             sold = auction.decide()
             if not sold:
                 break

@@ -50,7 +50,7 @@ class Sponsor:
         self._wrong_answers_max = wrong_answers_max
         self._results_min = results_min
         self.paid: dict[int | str, list[int]] = {}
-        """Paid primes by process, in the order of payment."""
+        """Paid primes in order, by process: its number under Maxwell, or its name in a baseline."""
         self.wrong: Counter[int | str] = Counter()
         """Number of rejected answers per process."""
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_CLOEXEC

@@ -40,6 +40,7 @@ def replay(
     if not trace:
         return result
     config = HeatConfig(sensor="auto")
+    # Shift the trace so that the sensor's limit becomes the controller's default trip point.
     offset_mc = 0 if limit_mc is None else limit_mc - 1_000 * config.trip_c
     index, start_ms = 0, trace[0][0]
 

@@ -53,7 +53,7 @@ class PlantModel(msgspec.Struct, frozen=True, kw_only=True):
     shutdown_above_trip_k: float = 15.0
     dead_fan_resistance_ratio: float = 5.0
     supply_c: float = 22.0
-    aisle_k: float = 3.0
+    aisle_k: float = 3.0  # The amplitude by which the supply temperature varies along the row.
     sensor_step_k: float = 1.0
     sensor_noise_k: float = 0.3
 
@@ -101,7 +101,7 @@ class Plant:
         self._rng = rng
         self._chassis = chassis
         full = np.full
-        self.load_w = np.zeros(nodes)
+        self.load_w = np.zeros(nodes)  # What processes ask for; `dynamic_w` is what they get.
         self.cap_w = full(nodes, model.dynamic_w_max)
         self.asleep = np.zeros(nodes, dtype=bool)
         self.off = np.zeros(nodes, dtype=bool)

@@ -1,1 +1,1 @@
-"""Deterministic cluster simulator that runs the production controller on a thermal model."""
+"""Simulates a cluster's thermal control deterministically. `maxwell.lab.heat` has the terms."""

@@ -39,8 +39,8 @@ def spread_alarm(nodes: int, seed: int, *, loss: float = 0.0, dead: float = 0.0)
     """
     rng = Random(f"spread/{nodes}/{seed}")  # noqa: S311
     keys = StandInKeys(b"spread")
-    planes: list[DistressGossip] = []
-    views: list[list[int]] = []
+    planes: list[DistressGossip] = []  # Each node's gossip state.
+    views: list[list[int]] = []  # The peers that each node knows.
     for i in range(nodes):
         plane = DistressGossip(i, keys, Random(rng.random()), HeatCounters())  # noqa: S311
         plane.nodes = nodes

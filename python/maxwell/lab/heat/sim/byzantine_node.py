@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from maxwell.heat.controller import Parts
     from maxwell.heat.events import Reading
 
-LIE_H: Final = 0.1
+LIE_H: Final = 0.1  # The claimed temperature, where 0 is the reference and 1 the trip point.
 LIE_W: Final = 120.0
 HEADROOM_W: Final = 250.0
 ACCUSE_TURNS: Final = 10

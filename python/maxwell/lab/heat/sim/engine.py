@@ -82,12 +82,13 @@ class Simulation:
             np.random.Generator(np.random.PCG64(config.seed)),
             chassis=scenario.chassis,
         )
-        self.rack = min(20, max(2, count // 5))
+        self.rack = min(20, max(2, count // 5))  # Nodes per rack. Each rack is one alarm zone.
         self.workload = Workload(count, scenario.utilisation, model.dynamic_w_max, self.rng)
         self.network = Network(scenario, count, Random(f"{seed}/network"))  # noqa: S311
-        self.value_w = np.zeros(count)
+        self.value_w = np.zeros(count)  # By node: the sum of its running processes' `value_rate`.
         self.value_all_w = sum(self.workload.value_rate(p.process) for p in self.workload.processes)
         self.watts_all = sum(p.watts for p in self.workload.processes)
+        # Controllers know a node by a hashed *number*, and the simulator by its index, `i`.
         self._numbers = [entry_hash(f"{seed}/{i}".encode()) for i in range(count)]
         self.index = {number: i for i, number in enumerate(self._numbers)}
         self.liars = self._choose_liars()
@@ -97,8 +98,8 @@ class Simulation:
         self.trace: list[str] = []
         self._digest = hashlib.sha256()
         self._link_free_ms = [0] * count
-        self._locations: dict[int, tuple[str, int]] = {}
-        self._square: list[int] = []
+        self._locations: dict[int, tuple[str, int]] = {}  # Each process's state and node index.
+        self._square: list[int] = []  # The processes whose power follows a square wave.
         self._square_high = False
         self._place()
         self.plant.settle()
@@ -118,7 +119,7 @@ class Simulation:
         rows = band_matrix_row(count)
         victim = self._numbers[min(set(range(count)) - self.liars)]
         nodes: list[HeatNode] = []
-        good: dict[bytes, tuple[bytes, Entry]] = {}
+        good: dict[bytes, tuple[bytes, Entry]] = {}  # One cache of verified reports for all nodes.
         for i, number in enumerate(self._numbers):
             rng = Random(f"{seed}/node/{i}")  # noqa: S311
             seeds = [self._numbers[j] for j in rng.sample(range(count), min(8, count)) if j != i]
@@ -188,7 +189,7 @@ class Simulation:
     # --- events -----------------------------------------------------------------------------
 
     def push(self, at_ms: int, kind: int, node: int, payload: object) -> None:
-        """Queues an event."""
+        """Queues a `PACKET` or `TIMER` for a node, or the `ARRIVAL` of a move that it started."""
         self._order += 1
         heappush(self._events, (at_ms, self._order, kind, node, payload))
 

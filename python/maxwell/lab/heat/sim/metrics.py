@@ -1,4 +1,4 @@
-"""Collects the simulation metrics defined in `HeatReport`."""
+"""Collects the metrics of `HeatReport`. Warm-up is the first half of the time before the fault."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from maxwell.lab.heat.sim.engine import Simulation
 
 DRILL_ROUNDS_MAX: Final = 40
-ABSORBERS: Final = 16
+ABSORBERS: Final = 16  # An absorber is a healthy peer, which can take a failing node's load.
 SPECTRUM_S_MIN: Final = 600
 
 
@@ -99,7 +99,7 @@ class HeatReport(msgspec.Struct, kw_only=True):
     doubted_honest: int | None
     """Honest nodes that an honest peer distrusts because of false accusations."""
     feed_over_capacity_s: float | None
-    loop_gain_per_s: float
+    loop_gain_per_s: float  # The loop: prices move load, which moves temperatures and so prices.
     loop_delay_s: float
     phase_margin_deg: float
     gain_margin: float
@@ -125,12 +125,13 @@ class Metrics:
         self._liars[list(sim.liars)] = True
         self._load_at_fault: dict[int, float] = {}
         self._distress_ms: dict[int, int] = {}
-        self._shed_ms: dict[int, int] = {}
-        self._first: tuple[int, int, int] | None = None
+        self._shed_ms: dict[int, int] = {}  # When each failing node was down to 10 % of that load.
+        self._first: tuple[int, int, int] | None = None  # Identifies the first distress message.
         self._first_ms = 0
-        self._informed: set[int] = set()
+        self._informed: set[int] = set()  # The nodes that have received that message.
         self._informed16_ms: int | None = None
         self._fault_ms = sim.config.scenario.settle_s * 1_000
+        # Totals since the fault: as delivered, and (`_all`) if every process had run at full speed.
         self._value = self._value_all = self._work = self._work_all = 0.0
         self._overhead_j = 0.0
         self._loads: list[np.ndarray] = []
@@ -139,9 +140,9 @@ class Metrics:
         self._view_max = 0
         self._spatial = 0.0
         self._steady_bytes = 0
-        self._shift = 0.0
-        self._lies: dict[int, float] = {}
-        self._lie_turns: dict[int, int] = {}
+        self._shift = 0.0  # Becomes `honest_price_shift_max`.
+        self._lies: dict[int, float] = {}  # By honest node: the moving average of `_lie_effect`.
+        self._lie_turns: dict[int, int] = {}  # The number of samples that each average spans.
         self._delays: list[float] = []
         self.informed_rounds: int | None = None
         self.series: list[tuple[float, np.ndarray, np.ndarray, np.ndarray]] = []

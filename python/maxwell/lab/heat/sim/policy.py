@@ -30,6 +30,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     priced: bool = True
     """Whether offers carry a price and processes take the cheapest affordable one."""
     discount: Literal["none", "ticket", "public"] = "none"
+    """Who gets a lower price from a node that offers capacity: nobody, the evacuees, or all."""
     push_sum: bool = False
     """Whether mean heat comes from cluster-wide push-sum instead of a trimmed mean."""
     guard: bool = True

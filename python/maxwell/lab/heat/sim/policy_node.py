@@ -104,7 +104,7 @@ class PolicyHost(HostState):
 
 
 class PushSumRounds(GossipRounds):
-    """Sends push-sum shares instead of averaging the view."""
+    """Finds the mean heat by push-sum: each round sends half of a sum and its weight to a peer."""
 
     def __init__(self, push_sum: PushSum, *args: Any) -> None:  # noqa: ANN401
         super().__init__(*args)

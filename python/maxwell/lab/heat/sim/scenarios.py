@@ -15,24 +15,24 @@ class Scenario(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     about: str
     utilisation: float = 0.65
-    settle_s: int = 60
+    settle_s: int = 60  # The time of the fault.
     duration_s: int = 150
     fail_ratio: float = 0.01
     """Fraction of nodes whose fans fail at `settle_s`: the most loaded, and at least one."""
-    fails: bool = True
-    loss: float = 0.01
+    fails: bool = True  # Whether any fan fails.
+    loss: float = 0.01  # This and the next two are fractions of the packets.
     duplicate: float = 0.0
     reorder: float = 0.0
-    dead_relays: float = 0.0
+    dead_relays: float = 0.0  # The fraction of nodes that lose their network at `settle_s`.
     gossip_off: bool = False
     partition_s: tuple[int, int] | None = None
-    liars: float = 0.0
+    liars: float = 0.0  # The fraction of nodes that falsely report being cool.
     supply_k: float = 0.0
     """Offset added to the supply air temperature for the whole run."""
     inlet_k: float = 0.0
     """Inlet temperature rise in 10 % of the racks, over two minutes from `settle_s`."""
     square_wave: bool = False
-    chassis: int = 1
+    chassis: int = 1  # The number of nodes that share their fans.
     surge: bool = False
     """Whether one node in every fourth chassis gains 50 % load at `settle_s`."""
     derate: float = 0.0

@@ -58,7 +58,7 @@ POLICIES: Final = frozenset({"ours", "ticketed", "no-discount", "guard-only", "f
 TICK_S: Final = 0.1
 CONTROL_TICKS: Final = 5
 DT: Final = TICK_S * CONTROL_TICKS
-DRAWS: Final = 8
+DRAWS: Final = 8  # How often random peers are drawn again in search of one with room.
 ASK_AFTER_S: Final = 2.0
 """Time in distress after which a process that fits no offer requests capacity directly."""
 HISTORY: Final = 11
@@ -70,7 +70,7 @@ OK, DISTRESS, ASLEEP = 0, 1, 2
 
 
 class VectorModel:
-    """The state of a simulated cluster, stored as NumPy arrays."""
+    """A cluster as arrays, indexed by node (`i`, or `j` for a target) or by process (`p`)."""
 
     def __init__(self, config: SimConfig) -> None:
         if config.scenario.name not in SUPPORTED or config.policy.name not in POLICIES:
@@ -90,23 +90,23 @@ class VectorModel:
         self._make_processes(n)
         self.plant.load_w = self._loads()
         self.plant.settle(600)
-        self.t_f = self.plant.t_die_c.copy()
+        self.t_f = self.plant.t_die_c.copy()  # The suffix `_f` marks a low-pass filtered reading.
         self.power_f = self.plant.power_w.copy()
         self.sink = self.t_f - config.settings.die_resistance_k_per_w * self.power_f
-        self.slope = np.zeros(n)
+        self.slope = np.zeros(n)  # How fast `sink`, the heat sink's temperature, rises, in K/s.
         self.resistance = (self.t_f - self.plant.inlet_c) / self.power_f
-        self.fault_s = np.zeros(n)
+        self.fault_s = np.zeros(n)  # For how long the cooling has seemed to fail.
         self.ln_price = np.zeros(n)
         self.state = np.zeros(n, dtype=np.int8)
-        self.entered_s = np.zeros(n)
-        self.tokens = np.full(n, config.settings.token_w_max)
-        self.reserved = np.zeros(n)
+        self.entered_s = np.zeros(n)  # When the node entered `DISTRESS`.
+        self.tokens = np.full(n, config.settings.token_w_max)  # Rate-limits arrivals, in watts.
+        self.reserved = np.zeros(n)  # The watts of `headroom` (spare power) promised in offers.
         self.headroom = np.zeros(n)
         self.guard_t = self.t_f.copy()
         self.guard_slope = np.zeros(n)
-        self.prices = np.zeros((HISTORY, n))
-        self.rooms = np.zeros((HISTORY, n))
-        self.offers: dict[int, list[list[float]]] = {}
+        self.prices = np.zeros((HISTORY, n))  # `ln_price` by age and node, as gossip shows it.
+        self.rooms = np.zeros((HISTORY, n))  # Likewise, the headroom that is not reserved.
+        self.offers: dict[int, list[list[float]]] = {}  # By node in distress: [peer, watts left].
         self.moves = self.forced = self.frozen = self.refusals = 0
         self.now_s = 0.0
         self.h_mean = 0.5
@@ -119,7 +119,7 @@ class VectorModel:
         self.watts = np.round(np.clip(rng.lognormal(np.log(22), 0.5, count), 5, 70))
         self.ln_value = np.maximum(rng.normal(1.2, 0.5, count), 0.5)
         # Approximate admission control: pick the less loaded of two nodes, in batches.
-        self.home = np.zeros(count, dtype=np.int64)
+        self.home = np.zeros(count, dtype=np.int64)  # The node that each process is on.
         loads = np.zeros(n)
         for start in range(0, count, max(1, n // 8)):
             chunk = slice(start, min(count, start + max(1, n // 8)))
@@ -133,9 +133,9 @@ class VectorModel:
             self.home[chunk] = better
             np.add.at(loads, better, self.watts[chunk])
         self.running = np.ones(count, dtype=bool)
-        self.cold = np.zeros(count, dtype=bool)
-        self.since = np.full(count, -60.0)
-        self.target = np.full(count, -1, dtype=np.int64)
+        self.cold = np.zeros(count, dtype=bool)  # Frozen, until `_rebid` has found it a node.
+        self.since = np.full(count, -60.0)  # When it arrived on its node.
+        self.target = np.full(count, -1, dtype=np.int64)  # The node that it is moving to, or -1.
         self.next_request_s = np.zeros(count)
 
     def _loads(self) -> NDArray[np.float64]:
@@ -183,6 +183,7 @@ class VectorModel:
         plant.load_w = self._loads()
 
     def _learn(self, inlet: NDArray[np.float64]) -> None:
+        """Learns each steady node's thermal resistance, above which a failing fan stands out."""
         s = self.config.settings
         rise = at_least(self.t_f - inlet, RISE_K_MIN)
         steady = (np.abs(self.slope) < 0.05) & (self.power_f > 2 * s.suspend_w)
@@ -259,7 +260,7 @@ class VectorModel:
         price[~room | (pick == self.home[movers]) | (self.state[pick] != OK)] = np.inf
         best = np.argmin(price, axis=0)
         columns = np.arange(len(movers))
-        self._seen = price[best, columns]
+        self._seen = price[best, columns]  # `_request_capacity` reads these prices afterwards.
         return np.where(np.isfinite(self._seen), pick[best, columns], -1)
 
     def _admit(self, p: int, j: int) -> bool:
@@ -289,11 +290,11 @@ class VectorModel:
         if not len(draws):
             return
         deciders = np.unique(self.home[draws])
-        slot = np.full(n, -1)
+        slot = np.full(n, -1)  # Each node's position in `deciders`, or -1.
         slot[deciders] = np.arange(len(deciders))
-        own = np.flatnonzero(ready & (slot[self.home] >= 0))
-        at = slot[self.home[own]]
-        least = np.full(len(deciders), np.inf)
+        own = np.flatnonzero(ready & (slot[self.home] >= 0))  # The deciders' movable processes.
+        at = slot[self.home[own]]  # For each of those, the position of its node in `deciders`.
+        least = np.full(len(deciders), np.inf)  # The watts of each decider's smallest process.
         np.minimum.at(least, at, self.watts[own])
         pick = self.rng.integers(0, n, (2, len(deciders)))
         age = self.rng.integers(0, HISTORY, (2, len(deciders)))
@@ -308,14 +309,14 @@ class VectorModel:
         price, room = self.prices[age, pick], self.rooms[age, pick]
         base = self.ln_price[self.home[own]] - s.hysteresis_ln
         base -= self.config.settings.migration_j / (self.watts[own] * 60)
-        gain = np.empty((2, len(own)))
+        gain = np.empty((2, len(own)))  # The net fall in ln(price), by picked peer and process.
         for k in (0, 1):
             gain[k] = base - price[k, at] - self._price_impact(own, pick[k, at])
             gain[k, closed[k, at] | (room[k, at] < self.watts[own])] = -np.inf
         side = np.argmax(gain, axis=0)
         columns = np.arange(len(own))
         gained = gain[side, columns]
-        # Select the process with the largest saving on each node.
+        # Each node's process with the largest saving moves, with a chance that rises with its gain.
         order = np.lexsort((gained * self.watts[own], at))
         best = order[np.flatnonzero(np.diff(at[order], append=-1))]
         go = best[self.rng.random(len(best)) < gained[best] / s.softness_ln]
@@ -336,6 +337,7 @@ class VectorModel:
         return price_impact_ln(s, self.h[to], rise)
 
     def _evacuate(self) -> None:
+        """Empties nodes in distress by offers, then by requests, and finally by freezing."""
         s, policy = self.config.settings, self.config.policy
         for i in np.flatnonzero(self.state == DISTRESS):
             own = np.flatnonzero((self.home == i) & self.running)
@@ -521,7 +523,7 @@ def rounds_of_alarm(nodes: int, seed: int) -> int | None:
         return spread_alarm(nodes, seed).rounds99
     rng = np.random.Generator(np.random.PCG64(seed))
     informed = np.zeros(nodes, dtype=bool)
-    left = np.full(nodes, 18)
+    left = np.full(nodes, 18)  # An informed node sends 18 copies, three in each round.
     informed[0] = True
     for done in range(1, ROUNDS_MAX + 1):
         senders = np.flatnonzero(informed & (left > 0))
