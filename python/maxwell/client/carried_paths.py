@@ -23,12 +23,12 @@ def carried_paths(process: Mapping[str, object], tasks: TaskList | None) -> Carr
     The caller's directory is copied instead of a working directory inside it if that one has
     placeholders, or if the judge may name a file above it. It keeps its spelling in `$PWD`.
     """
-    root, below = split_workdir(process, tasks and tasks.columns)
+    root, below = split_workdir(process, tasks and tasks.columns)  # `below` has the placeholders.
     base, here, judge = Path(os.path.realpath(root)), Path.cwd(), str(process.get("judge", ""))
     shown = os.environ.get("PWD", "")
     shown = shown if os.path.isabs(shown) and os.path.realpath(shown) == str(here) else str(here)
-    looks_up = below or any(name in judge for name in (shown, str(here), "../"))
-    if base == here or (looks_up and base.is_relative_to(here) and here != here.parent):
+    needs_here = below or any(name in judge for name in (shown, str(here), "../"))
+    if base == here or (needs_here and base.is_relative_to(here) and here != here.parent):
         root = shown
     root, real = os.path.normpath(root), os.path.realpath(root)
     active, venv = os.environ.get("VIRTUAL_ENV"), ""
@@ -36,6 +36,7 @@ def carried_paths(process: Mapping[str, object], tasks: TaskList | None) -> Carr
         venv = os.path.relpath(Path(active).resolve(), real)
     values = chain.from_iterable(tasks.rows if tasks else ())
     texts = chain([str(process["command"]), str(process.get("env"))], values)
+    # A batch that names the directory's absolute path needs that path to refer to the copy.
     is_named = "count" in process and any(root in text or real in text for text in texts)
     paths = CarriedPaths(root=root, workdir=os.path.relpath(base, real), venv=venv)
     return paths if below or judge or venv or is_named else None

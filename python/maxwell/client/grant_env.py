@@ -73,7 +73,7 @@ def _with_own_settings(variables: Mapping[str, str]) -> dict[str, str]:
     for provider in environment.configured_providers(variables):
         spec = provider_spec(provider)
         found |= dict.fromkeys(filter(os.environ.get, spec.credentials), key_in(variables))
-        if environment.is_skipped(provider, os.environ):
+        if environment.is_skipped(provider, os.environ):  # Names in `kept` are not overridden.
             kept += spec.variables
     # S3 and other services need the real AWS credentials. Bedrock's URL contains the grant's key.
     has_aws = any(name.startswith(_AWS_SOURCES) for name in os.environ)

@@ -80,7 +80,7 @@ def check_takes_options(status: Process, address: Address, options: Sequence[str
 
 
 class NextRunRequest:
-    """A `retry` or a `resume` of a finished batch.
+    """A `retry` of a finished batch's unsolved tasks, or a `resume` of its unfinished ones.
 
     Raises:
         ConfigError: MX1001 for an unknown option, MX1006 for an empty judge or choice of tasks.
@@ -125,8 +125,8 @@ class NextRunRequest:
         return is_changed or has_new_pick or affects_pick or may_be_open
 
     def kept_submission(self) -> requests.ApiRequest[Submission]:
-        """Requests the argument of `submission`."""
-        # As for a resume, chosen tasks need no task that a plain retry would run.
+        """Requests what the node kept of the last run's submission, which `submission` takes."""
+        # Chosen tasks can run even if a plain retry would have none, so ask as for a resume.
         resume = self._is_resume or bool(self._task_ids)
         return requests.retry_submission(self._status.name, resume=resume)
 
@@ -168,7 +168,7 @@ class NextRunRequest:
         )
 
     def _pilot_notice(self) -> str:
-        """Says what a resume starts beyond a pilot, if it may be meant for the pilot alone."""
+        """Warns that resuming an unfinished pilot also runs the tasks beyond it."""
         from maxwell.views.pilot_limit import lifted_limit_notice
 
         if self._has_new_judge or self._tasks_max is not None:

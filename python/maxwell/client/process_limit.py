@@ -221,7 +221,7 @@ def _open(
         revoke = [sys.executable, "-m", "maxwell", "grant", "revoke", made.grant.id]
         environ = environment.without_keys(child_environment())
         environ[NODE_VARIABLE] = address.socket or address.full_url
-        stack.callback(Watchdog(revoke, environ).dismiss)
+        stack.callback(Watchdog(revoke, environ).dismiss)  # It revokes if this process dies.
     stack.callback(_revoke, client, token)
     limit = SpendLimit(address._replace(grant=token), options)
     if missing := missing_providers(limit.variables):

@@ -30,14 +30,14 @@ if TYPE_CHECKING:
 def routed(variables: Mapping[str, str]) -> ExitStack:
     """Replaces the provider settings in `os.environ` until the result is closed."""
     key, address = key_in(variables), variables[environment.GATEWAY_VARIABLE]
-    withholding = Withholding(dict(os.environ), Path(), sys.argv[:1])
+    withholding = Withholding(dict(os.environ), Path(), sys.argv[:1])  # Hides other real keys.
     replaced = environment.without_replaced(os.environ) | dict(variables)
     wanted = withholding.applied_to(replaced, address, key)
     names = [name for name in {*os.environ, *wanted} if os.environ.get(name) != wanted.get(name)]
     undo = ExitStack()
     undo.callback(_update, {name: os.environ.get(name) for name in names})
     _update({name: wanted.get(name) for name in names})
-    if guard.NAMES_VARIABLE in wanted:
+    if guard.NAMES_VARIABLE in wanted:  # The guard keeps `.env` files from undoing the routing.
         guard.install()
     undo.enter_context(refusing_other_clients(key))
     undo.callback(_swap_openai_client, _swap_openai_client({}))

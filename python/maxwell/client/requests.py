@@ -63,7 +63,7 @@ class ApiRequest[T](NamedTuple):
     is_long_poll: bool = False
     """Whether to wait for the response without a timeout."""
     is_idempotent: bool = True
-    """Whether the request is idempotent and may be retried."""
+    """Whether the request may be retried."""
 
 
 class RawResponse(NamedTuple):
@@ -73,7 +73,7 @@ class RawResponse(NamedTuple):
     content: bytes
     server: str = ""
     """The `Server` header: `maxwell/VERSION`."""
-    missing_nodes: str = ""
+    missing_nodes: str = ""  # The header that names the cluster nodes whose data it lacks.
 
 
 def node_info() -> ApiRequest[Node]:
@@ -82,7 +82,7 @@ def node_info() -> ApiRequest[Node]:
 
 
 def vm_support(*, emulate: bool = False) -> ApiRequest[VmSupport]:
-    """Requests the node's monitor, with no timeout; the first request probes KVM."""
+    """Asks how the node runs VMs. It has no timeout, because the first request probes KVM."""
     path = f"{API}/vm{'?emulate=1' if emulate else ''}"
     return ApiRequest("GET", path, VmSupport, is_long_poll=True)
 

@@ -36,12 +36,13 @@ class ResultPlan:
 
     Attributes:
         is_kept: whether the results are the cluster's, and not those of an uploaded directory.
-        archives: job names and URL paths. Final attempts are first, to get the file names.
+        archives: job names and URL paths. Final attempts are first, so they win a name conflict.
         missing: why results are missing, by job name.
     """
 
     def __init__(self, status: Process, tasks: list[Task]) -> None:
         self.missing: dict[str, str] = {}
+        # Each is (age, job, number, result ID). A task's final attempt has the age 0.
         attempts = [(0, status.name, 1, status.result_id or "")]
         for task in tasks:
             history = task.result.history[::-1]
@@ -50,7 +51,7 @@ class ResultPlan:
                 self.missing[task.name] = "no result was stored"
         self.is_kept = any(result_id for *_, result_id in attempts)
         self.archives: list[tuple[str, str]] = []
-        self._must_not_conflict: set[str] = set()
+        self._must_not_conflict: set[str] = set()  # In these, a renamed file counts as missing.
         for age, name, number, result_id in sorted(attempts, key=lambda attempt: attempt[0]):
             path = f"{directory_path(name)}?{urlencode({'result': result_id, 'attempt': number})}"
             if result_id not in ("", EMPTY_RESULT):

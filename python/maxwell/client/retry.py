@@ -117,7 +117,7 @@ def retry_submission(
     offered = _caller_variables(asked, given, address) if inherits else {}
     env = dict(cast("Mapping[str, str]", process.get("env", {})))
     changed = [name for name, value in given.items() if env.get(name, value) != value]
-    # A provider's address and key both come from the caller, so neither meets a stranger's.
+    # Take a provider's address and key both from the caller, so that no key goes to another's host.
     wanted = {*kept.withheld_env, *server_variables(offered)}
     env |= {k: v for k, v in offered.items() if k in wanted or is_provider_variable(k)}
     if process.get("env_only") and not address.requires_upload:  # It had this environment.
@@ -149,7 +149,10 @@ def _caller_variables(
 
 
 def _with_local_sources(work: Submission, address: Address) -> Submission:
-    """Refers to the local files and directory again, because the node's uploads expire."""
+    """Refers to the local files and directory again, because the node's uploads expire.
+
+    The node could name any local path, so each must be one that this machine is known to have sent.
+    """
     uploaded, process = work.files, dict(work.process or {})
     if work.directory:
         paths = (path for path, digest in uploaded.items() if digest == work.directory)

@@ -1,6 +1,6 @@
 """Remembers where a batch's uploads came from, so that a retry can upload them again.
 
-The node keeps the local paths. It could name any others, so this machine also records each upload.
+The node keeps the local paths, but a dishonest one could name any file. So the client records them.
 """
 
 from __future__ import annotations

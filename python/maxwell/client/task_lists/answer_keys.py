@@ -46,7 +46,7 @@ class _Job(msgspec.Struct, frozen=True):
 def with_hidden_keys(body: Submission) -> Submission:
     """Adds the columns that are meant for the judge to the `judge_only` of a new batch.
 
-    A client does so that the run's history lists them, and the node again for other clients.
+    The client calls this so that the run's history lists them. The node does too, for any client.
 
     Raises:
         ConfigError: MX1006 if `reveal` names no column, MX1009 if it is unclear who gets one.
@@ -75,6 +75,7 @@ def _check_revealed(job: _Job, columns: Sequence[str]) -> None:
 
 
 def _keys(job: _Job, tasks: TaskList, base: Path) -> list[str]:
+    """Returns the columns to hide: those named like answers, and those that only the judge uses."""
     names = job.env.keys() if tasks.variables is None else job.env.keys() & tasks.variables
     job_text = "\0".join([*job.command, job.image, job.folder, *(str(job.env[n]) for n in names)])
     job_code = _code(job.command, job, base)

@@ -105,6 +105,7 @@ def _lacks_memory(error: Exception) -> bool:
 
 
 def _judge_footer(file: Any, groups: list[Any], limits: Limits) -> Survey | None:
+    """Returns a finding if the footer alone shows an excess, and None if rows must be decoded."""
     rows = file.metadata.num_rows
     if len(file.schema_arrow) > limits.columns:
         return Survey("many columns", columns=len(file.schema_arrow))

@@ -120,7 +120,7 @@ def read_task_list(
         hidden = [hidden] if isinstance(hidden, str) else hidden
         tasks = with_item_columns(tasks, job_text(words, terms, names), hidden)
         tasks = _with_ids(tasks, terms)
-    original = replace(tasks, variables=names)
+    original = replace(tasks, variables=names)  # The list before `vary` multiplies its rows.
     tasks = multiplied(original, vary) if vary else original
     words, terms = respelled_job(words, terms, tasks)
     if vary:

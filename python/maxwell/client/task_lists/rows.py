@@ -48,7 +48,7 @@ class Reading(msgspec.Struct):
     is_used_exactly: Callable[[str], bool]
     warn: Callable[[str], None]
     provided: list[str]
-    _optional: set[str] = set()
+    _optional: set[str] = set()  # The columns that some task has already been allowed to lack.
 
     def allow_missing(self, place: str, columns: Iterable[str]) -> None:
         """Warns about the first missing value, or raises `ConfigError` if the job names one."""

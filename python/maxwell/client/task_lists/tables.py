@@ -130,7 +130,7 @@ def text_records(text: Text, name: str, suffix: str, reading: Reading) -> Iterat
     default = "\t" if suffix == ".tsv" else ","
     separator = declared or find_separator(header, default)
     separators = header.count(separator)
-    is_padded = separators > 0 and header.count(f"{separator} ") == separators
+    is_padded = separators > 0 and header.count(f"{separator} ") == separators  # As in `a, b`.
     is_tsv = separator == "\t" and suffix != ".csv" and not declared
     may_be_plain = is_tsv and any('"' in block for block in text.blocks())
     tabs = header.count("\t")

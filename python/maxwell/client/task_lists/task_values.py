@@ -33,7 +33,7 @@ def check_values(
     own = [name for name in tasks.columns if name not in added_columns(tasks.vary, tasks.columns)]
     greps = "\0".join(found[0] for found in _GREP.finditer(judge))
     patterns = [name for name in own if is_named(name, greps)]
-    keys = [
+    keys = [  # The answer keys: columns that the judge has in braces, and the command lacks.
         name
         for name in own
         if has_placeholder(name, judge)
@@ -48,7 +48,7 @@ def check_values(
         _check_patterns(task, {name: values[name] for name in patterns})
         _check_key(task, {name: values[name] for name in keys})
         try:
-            for template in templates[: 1 if index else None]:
+            for template in templates[: 1 if index else None]:  # One row checks the later steps.
                 check_command_values(tuple(words), template.values(row))
                 check_judge_values(judge, template.values(row))
         except ConfigError as error:

@@ -109,7 +109,7 @@ def _unpack(data: bytes, name: str, reading: Reading) -> io.BytesIO:
                 _check_sheet(content, name, reading)
             elif "sharedStrings" in part.filename:
                 _check_items(content, b"si", name)
-                # openpyxl deletes each `x005F_`, after which escapes and text look the same.
+                # openpyxl deletes each `x005F_`, which `_unescaped` needs. Nested, one survives.
                 content = content.replace(b"x005F_", b"x005" + b"x005F_" + b"F_")
             elif content.count(b"<") > _OTHER_TAGS_MAX:
                 raise task_error(name, f"its part {part.filename[:80]!r} is too large", _SAVE_HINT)
