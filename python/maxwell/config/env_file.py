@@ -253,7 +253,7 @@ def _resolve(
         is_set = bool(value) if operator.startswith(":") else value is not None
         if operator.endswith("+" if is_set else "-"):
             return _interpolate(tokens, scope, depth)
-        _interpolate(tokens, None, depth)
+        _interpolate(tokens, None, depth)  # Skips the unused text up to the closing brace.
         if operator.endswith("?") and not is_set and scope is not None:
             raise ValueError(f"required variable {name[:80]} is not set")
     return value or ""

@@ -9,7 +9,7 @@ from maxwell.errors import ConfigError
 ATTEMPT: Final = "attempt"
 """The placeholder for the number of a task's attempt."""
 STEPS_MAX: Final = 16
-"""Every job rewrites the totals of all steps."""
+"""A step is one value. There are few, because every job rewrites the totals of all steps."""
 NAME_LENGTH_MAX: Final = 64
 VALUE_LENGTH_MAX: Final = 256
 

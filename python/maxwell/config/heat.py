@@ -18,11 +18,7 @@ TRIP_C_MIN, TRIP_C_MAX = 40, 120
 
 
 def read_heat(table: Table, base_dir: Path) -> HeatConfig:
-    """Parses the `[heat]` table.
-
-    Raises:
-        ConfigError: MX1003 to MX1006.
-    """
+    """Parses the `[heat]` table, or raises `ConfigError` (MX1003 to MX1006)."""
     table.required("sensor", example='"auto"')
     trip = table.integer("trip", default=TRIP_C_DEFAULT, minimum=TRIP_C_MIN, maximum=TRIP_C_MAX)
     reference = table.integer("reference", default=trip // 2, minimum=0, maximum=trip - 10)

@@ -57,7 +57,7 @@ def is_enabled(process: Mapping[str, object], key: str) -> bool:
 
 
 def requests_vm(process: Mapping[str, object]) -> bool:
-    """Returns whether a process runs in a VM."""
+    """Returns whether a process sets `vm`, or a key that implies it."""
     return is_enabled(process, "vm")
 
 

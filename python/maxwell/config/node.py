@@ -156,7 +156,7 @@ CAN_TIME: Final = os.uname().machine == "x86_64"
 
 
 def _metering(table: Table, *, deterministic: bool) -> tuple[bool, int | None]:
-    """Returns whether usage is metered by time rather than Wasm fuel, and the slice length.
+    """Returns whether a module's metering is *timed*, not *counted* in fuel, and the slice length.
 
     The length of a time slice is in nanoseconds, or None if it is not set.
     """

@@ -19,11 +19,7 @@ _METHOD: Final = re.compile(r"[A-Z]{1,16}")
 
 
 def read_request(table: Table) -> RequestConfig:
-    """Parses one `[[request]]` table.
-
-    Raises:
-        ConfigError: MX1003 to MX1006.
-    """
+    """Parses one `[[request]]` table, or raises `ConfigError` (MX1003 to MX1006)."""
     name = table.name()
     table.required("url", example='"https://api.example.com/v1/"')
     default = RequestConfig(name=name, url="")

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 PROOF_RESOLVER: Final = "proof"
 TIERS: Final = ("T0", "T1", "T3", "T4")
+"""T0 trusts the node, T1 checks matrix products, T3 needs a proof, and T4 also hides weights."""
 BATCH_MAX: Final = 1_024
 """Maximum number of inputs in one inference request from a sponsor or a guest."""
 ROUNDS_MAX: Final = 1 << 20

@@ -55,8 +55,8 @@ class RegexOptions(NamedTuple):
 
     streams: frozenset[Stream]
     pattern: regex.Pattern[str]
-    down: bool
-    first_pays: bool
+    down: bool  # Whether a lower number is better.
+    first_pays: bool  # Whether a process's first value is paid, or only sets the one to beat.
     min_step: Fraction
     baseline: str | None
     """With `score = "ratio"`, the positive decimal number that the first result must beat."""
@@ -69,7 +69,7 @@ class FunctionOptions(NamedTuple):
     """
 
     streams: frozenset[Stream]
-    base_rate: int | None
+    base_rate: int | None  # The probability that a guess passes, in units of 2^-32.
     once_a_task: bool
 
 

@@ -84,7 +84,7 @@ def _reference(place: Place, value: str) -> str:
             return value
         case "<<" | "((":
             return variable
-        case "'" | '"' as quote:
+        case "'" | '"' as quote:  # Closes the quotes, and opens them again after the variable.
             return f'{quote}"{variable}"{quote}'
         case _:
             return f'"{variable}"'

@@ -74,7 +74,7 @@ class Source:
 
     @cached_property
     def _marked(self) -> dict[str, object]:
-        """The file's tables, in which only integers with a base prefix have changed."""
+        """The file's tables with each prefixed integer altered, so an equal value was decimal."""
         import tomllib
 
         from maxwell.config.toml_line_numbers import mark_prefixed_integers

@@ -48,6 +48,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
     """How the values of a row make a job differ from its batch's template.
 
     Attributes:
+        variables: the names in the job's `env` whose placeholders are filled; None for all.
         folder: the part of the working directory that starts with a placeholder.
         size_bytes: the size of the list.
         provided: the values that depend on the attempt. A column of the same name wins.

@@ -112,7 +112,7 @@ def variant_numbers(vary: Vary) -> list[int]:
 
 
 def variant_of(numbers: Sequence[int], index: int) -> int:
-    """Returns the variant of the row that has an index, or a turn, given `variant_numbers`."""
+    """Returns the variant of the row at a position that starts at 1, given `variant_numbers`."""
     return numbers[(index - 1) % len(numbers)]
 
 
