@@ -22,8 +22,8 @@ class Coalescer[K: Hashable, T]:
         self, send: Callable[[K, list[T]], Awaitable[None]], items_max: int = ITEMS_MAX
     ) -> None:
         self._send, self._items_max = send, items_max
-        self._unsent: dict[K, list[T]] = {}
-        self._latest: dict[K, asyncio.Task[None]] = {}
+        self._unsent: dict[K, list[T]] = {}  # The newest group of items, until its call starts.
+        self._latest: dict[K, asyncio.Task[None]] = {}  # Each call waits for the one before it.
 
     async def add(self, key: K, items: list[T]) -> None:
         """Returns once the items have been sent, or raises the first error of their calls."""

@@ -44,7 +44,7 @@ class DirectoryWatch:
         self._poller.register(self._events, select.POLLIN)
         self._poller.register(self._mounts, select.POLLPRI)
         self._types: dict[str, bytes] = {}
-        self._is_intact = False
+        self._is_intact = False  # Since `restart`, every `add` worked and no change was seen.
 
     def restart(self) -> None:
         """Forgets earlier changes. Then `add` each directory, before reading it."""

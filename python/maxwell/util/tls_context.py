@@ -69,7 +69,7 @@ def describe_connection_error(error: object) -> str:
 def _distribution_bundle() -> list[str]:
     """Returns the bundle that `truststore` takes if OpenSSL's default location is empty.
 
-    Its own context would read the bundle again for every connection.
+    `truststore`'s own context is not used, because it reads the bundle for every connection.
     """
     defaults = ssl.get_default_verify_paths()
     if defaults.cafile:

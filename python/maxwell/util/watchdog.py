@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 _SCRIPT: Final = '{ read -r _ <&1 || exec "$@" >/dev/null; } &'
-"""Waits on stdout, because a shell replaces the stdin of a background command."""
+"""Runs the command at the end of input. It reads fd 1, as a background command has no stdin."""
 _DISMISS_TIMEOUT_S: Final = 5.0
 _connections: Final[set[socket.socket]] = set()
 

@@ -46,7 +46,7 @@ def owner_usage(files: Path) -> Usage:
 
 
 def mark_changed(files: Path) -> None:
-    """Makes the node measure `files` again, if it is an uploaded directory."""
+    """Touches the parent of an uploaded `files`, so that the node measures that upload again."""
     if files.parent.parent.name == WORK_DIRECTORIES_DIR:
         now_ns = SYSTEM_CLOCK.wall_ns()  # The kernel's own timestamps are coarse.
         with suppress(OSError):

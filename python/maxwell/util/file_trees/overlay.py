@@ -1,4 +1,4 @@
-"""A directory that shows a shared tree, and stores only its own changes.
+"""A directory that shows a shared tree (the layer `lower`), and stores its changes in `upper`.
 
 Mounting needs `CAP_SYS_ADMIN`. A user namespace does not serve: its overlays cannot rename a
 directory of the shared tree. See the kernel's `Documentation/filesystems/overlayfs.rst`.
@@ -23,6 +23,7 @@ LAYERS_DIR: Final = "layers"
 _OPTIONS: Final = "redirect_dir=on,index=off,metacopy=off,volatile"
 """Without `volatile`, each unmount would flush the whole file system."""
 _REPLACED: Final = frozenset({"trusted.overlay.opaque", "trusted.overlay.redirect"})
+"""Attributes of a directory that hides the shared one at its path, instead of merging with it."""
 
 
 class Overlay:

@@ -43,7 +43,7 @@ class ReusableTree:
         self.changed: set[str] | None = {*self.members}
         self._files: dict[str, dict[str, int]] = {}
         """The versions of each directory's files and symlinks, by name."""
-        self._directories: dict[str, int] = {}
+        self._directories: dict[str, int] = {}  # The `_directory_version` of each, by path.
         self._extract()
 
     def scan(self) -> set[str]:
@@ -51,7 +51,7 @@ class ReusableTree:
 
         It also sets `changed`, unless the root directory was replaced or has other permissions.
         """
-        changed = {*self.members}
+        changed = {*self.members}  # `visit` removes those that it finds intact, and adds new ones.
 
         def visit(directory: str, fd: int) -> None:
             files, prefix = self._files[directory], directory and f"{directory}/"

@@ -28,7 +28,7 @@ class ChangeFilter:
         self._unseen = {_path(member): _version(member) for member in baseline}
 
     def is_unchanged(self, member: tarfile.TarInfo) -> bool:
-        """Must be called once for each entry of the directory."""
+        """Must be called once for each entry, because those never seen count as deleted."""
         return self._unseen.pop(_path(member), None) == _version(member)
 
     def finish(self, out: IO[bytes]) -> bool:

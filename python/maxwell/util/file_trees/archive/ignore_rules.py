@@ -50,6 +50,7 @@ class IgnoreRules:
 
     def __init__(self, patterns: Iterable[str] = ()) -> None:
         parsed = [parse_pattern(pattern) for pattern in patterns][::-1]
+        # The patterns after the last negation, which no later one can undo.
         self._final = list(itertools.takewhile(lambda pattern: not pattern.is_negated, parsed))
         self._for_directories = _groups(parsed)
         self._for_files = _groups(pattern for pattern in parsed if not pattern.needs_directory)

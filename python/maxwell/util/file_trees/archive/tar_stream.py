@@ -70,7 +70,7 @@ def header(member: tarfile.TarInfo, mtime_ns: int) -> bytes:
     seconds, nanoseconds = divmod(mtime_ns, 10**9)
     member.mtime = max(seconds, 0)
     record = b" mtime=%d.%09d\n" % (seconds, nanoseconds)
-    record = b"%d%b" % (len(record) + 2, record)
+    record = b"%d%b" % (len(record) + 2, record)  # A pax record's length counts its own two digits.
     extension = tarfile.TarInfo("@PaxHeader")
     extension.type, extension.size = tarfile.XHDTYPE, len(record)
     pax = extension.tobuf(tarfile.USTAR_FORMAT) + record + padding(len(record))

@@ -135,6 +135,7 @@ class Baseline(msgspec.Struct):
         if self.root == os.fsencode(root):
             return  # A fresh copy always has another path.
         written, copied = self.written.keys(), self.copied.keys()
+        # A fresh copy lacks what was only written back, so its absence is no deletion by the user.
         uncertain = written - copied if self.root else written | copied
         self.absent |= {key for key in uncertain if not self.exists(root, os.fsdecode(key))}
         self.root = os.fsencode(root)

@@ -41,7 +41,7 @@ class PathFilter:
         self.trees = {root: baseline}
         self._repositories: list[str] | None = None
         self._git: GitGuard | None = None
-        self._protected_parents = {
+        self._protected_parents = {  # Maps each directory above a protected path to that path.
             path[:end]: path
             for path in sorted(baseline.protected)
             for end, c in enumerate(path)

@@ -1,1 +1,1 @@
-"""Lets a job return git history without making git on the host run its code."""
+"""Lets a job return git history, but no *active* path: one that git runs or reads as settings."""

@@ -27,10 +27,10 @@ _LINKS_MAX: Final = 40
 
 
 class ActivePaths:
-    """A set of absolute paths, which need not exist. Every conditional include counts."""
+    """A set of absolute paths, which need not exist. Every `includeIf` is taken to apply."""
 
     def __init__(self) -> None:
-        self._paths, self._parents = set[str](), set[str]()
+        self._paths, self._parents = set[str](), set[str]()  # A symlink at a parent would redirect.
         files = [
             "/etc/gitconfig",
             "~/.gitconfig",

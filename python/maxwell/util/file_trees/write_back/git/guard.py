@@ -67,7 +67,7 @@ class GitGuard:
         self._report = report
         self._continues = continues
         self._active = ActivePaths()
-        self._role = lru_cache(_CACHED_MAX)(self._inspect)
+        self._role = lru_cache(_CACHED_MAX)(self._inspect)  # A call also extends `_active`.
         self._outer = ""
         """The git directory that contains the root, as with `--dir .git`."""
         for directory in itertools.accumulate(self._root.split("/"), "{}/{}".format):
@@ -166,6 +166,7 @@ class GitGuard:
     def _locate(self, path: str, kind: int) -> _Location | Refusal | None:
         """Follows a path from the root. Returns None for an entry that does not concern git."""
         names, host_names = path.split("/"), self._baseline.host_path(path).split("/")
+        # `directory` is the git directory that the walk is in, if any, entered at depth `start`.
         host, directory, start, is_new = self._root, self._outer, 0, False
         for depth, name in enumerate(names, 1):
             step_kind = kind if depth == len(names) else stat.S_IFDIR
