@@ -62,7 +62,7 @@ class Call:
         approval: its request to a payer on another node, until it is granted or denied.
         has_awaited_cluster: whether it has waited because its node was cut off.
         place: its place at a rate limit.
-        has_yielded: whether it has waited for the sake of a better batch.
+        has_yielded: whether it has waited for the sake of a batch with a higher weight.
         is_in_conversation: whether the finishing order counts it.
         purse: the budget that pays for it, once it is `RESERVED`.
         funds: its reservation, from then on.
@@ -70,7 +70,7 @@ class Call:
         trial: set if that reservation is a trial's.
         step: the billing step that states the reservation.
         reserved_at_ns: the time of the reservation, on the clock of the job's time limit.
-        predates_blocker: whether it was in flight when another call met a `Blocker`.
+        predates_blocker: whether it was in flight when another met a lasting error, a `Blocker`.
     """
 
     purse: Purse

@@ -174,7 +174,7 @@ class Gateway:
         self.conversations = SavedConversations()
         self.object_owner: ObjectOwner | None = None
         self.replay = Replay()
-        self._reused: set[str] = set()
+        self._reused: set[str] = set()  # The recorded replies that the job has been given.
         self._on_step = on_step
         self._has_socket = has_socket
         self._owner = owner or PurseOwner()
@@ -182,9 +182,9 @@ class Gateway:
         """Messages that the job has yet to handle. None means that its worker has exited."""
         self.listener: socket.socket | None = None
         self._socket_directory: Path | None = None
-        self._close_by: float | None = None
-        self._is_cancelled = False
-        self._is_draining = False
+        self._close_by: float | None = None  # Set by `stop`: the worker's deadline to settle.
+        self._is_cancelled = False  # The worker has been told not to await replies in flight.
+        self._is_draining = False  # The node is stopping; see `drain`.
         self._unanswered = UnansweredCall()
         self._transcript_parts: list[bytes] = []
         self.calls: Final = CallAdmission(self._purses, self._owner, process.clock)

@@ -2,6 +2,7 @@
 
 Its client has received no error, so the job's failure would otherwise count as a wrong answer. A
 worker cannot report this, because the job may exit as soon as its client has given up.
+A call has yielded if it waited for the sake of a batch with a higher weight.
 """
 
 from __future__ import annotations
@@ -73,9 +74,9 @@ class UnansweredCall:
         """Takes in the end of one attempt to send a call."""
         if call.refused or call.operation == UNCOUNTED:
             return
-        if call.is_deferred:
+        if call.is_deferred:  # The provider has declined it for now, or it was never sent.
             self._call, self._error = call, _ERROR
-        elif call.status or not (call.failed or call.estimated):
+        elif call.status or not (call.failed or call.estimated):  # The provider has responded.
             self._call = None
             self._last_answered_id = max(self._last_answered_id, request.id)
             self._forgone.pop(_identity(request), None)

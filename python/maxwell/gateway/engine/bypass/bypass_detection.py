@@ -49,6 +49,7 @@ _OTHER_KEYS: Final = frozenset({
     "GOOGLE_API_KEY", "LAMBDA_API_KEY", "OR_API_KEY", "OVHCLOUD_API_KEY", "WX_API_KEY",
 })  # fmt: skip
 """Provider key variables matched by full name, as unrelated credentials share their prefixes."""
+# A job may keep these real keys, because their clients often hard-code the provider's URL.
 _RETAINED_KEYS: Final = frozenset(
     name for spec in PROVIDERS.values() if spec.url_in_code for name in spec.credentials
 )

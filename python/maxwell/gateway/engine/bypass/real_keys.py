@@ -28,7 +28,7 @@ _FORMS: Final = re.compile(
     r"|(?P<openrouter>sk-or-)|(?P<groq>gsk_)|(?P<cerebras>csk-)|(?P<xai>xai-(?=[^\W_]{40})))[\w-]{20,}"
 )
 """Google's keys are missing, because those for its other services look the same."""
-_COLUMN_PREFIX: Final = "MAXWELL_TASK_"
+_COLUMN_PREFIX: Final = "MAXWELL_TASK_"  # These hold a task's data, which may look like a key.
 _KEY_NAME: Final = re.compile(r"KEY|TOKEN", re.IGNORECASE)
 _DISTINCT_LENGTH_MIN: Final = 12
 """A shorter key, such as `lm-studio`, is a placeholder that other text may contain by chance."""

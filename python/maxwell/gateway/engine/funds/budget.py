@@ -94,7 +94,7 @@ class Balance:
         self._free = granted or 0
         self._limit = granted
         """Unlike `granted`, it does not fall when the balance is closed."""
-        self._overdraft = 0
+        self._overdraft = 0  # What calls under a soft limit have taken beyond `granted`.
         self._parent = parent
         self._closed = False
         self._check()
@@ -198,7 +198,7 @@ class Balance:
         return source.free if isinstance(source, Balance) else None
 
     def forgo(self, units: int) -> None:
-        """Lowers the limits of this balance and its ancestors, without paying anything."""
+        """Lowers this limit and its ancestors' by a replayed reply's cost, which nobody pays."""
         if self.granted is not None:
             units = min(units, self._free)
             self.granted -= units

@@ -2,6 +2,7 @@
 
 The `gates` decide on each call. One that must wait for a rate limit is handed to `scheduling`, and
 comes back on its turn. So does one that `held_conversations` keeps until others have finished.
+If the job's account is on another node, its payer, a call also needs an `approval` from there.
 """
 
 from __future__ import annotations
@@ -179,7 +180,7 @@ class CallAdmission:
         return Decision(call, "granted", delay_ns, clearance, available(call.purse))
 
     def _clear(self, call: Call, now_ns: int) -> Clearance | None:
-        """Takes a granted call's turn at its rate limit, unless it has one, and names its delay."""
+        """Takes a granted call's turn at its rate limit, and tells its worker what delayed it."""
         approval = call.approval
         clearance = None if approval is None else approval.turn
         if clearance is None and self.funding.turns is not None:

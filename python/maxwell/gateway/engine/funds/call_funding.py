@@ -119,7 +119,7 @@ class CallFunding:
                 self._first_soft_reply_ns = now_ns
 
     def queued_since_ns(self, request: Reserve, now_ns: int) -> int:
-        """Returns the time that ranks a new call. At a scarce soft total, it has its job's age."""
+        """Returns the time that ranks a new call. Older jobs go first as a soft total runs out."""
         if self._first_soft_reply_ns is None or request.forecast is None:
             return now_ns
         budget = self._totals.budgets.get(request.purse)
@@ -203,7 +203,7 @@ class CallFunding:
         self, budget: BudgetCalls, funds: FundsSnapshot, *, has_siblings: bool
     ) -> tuple[list[Pool], Funds]:
         """Returns the funds that a call shares, and what its job's own limits allow a lone call."""
-        alone = list(funds.own)
+        alone = list(funds.own)  # Like all `Funds`, these two have energy and then dollars.
         unshared = list(funds.own if self.approvals else funds.free)
         pools: list[Pool] = []
         for share in funds.shares:

@@ -1,4 +1,8 @@
-"""Running totals of one job's model calls, by budget and for the limits that it shares."""
+"""Running totals of one job's model calls, by budget and for the limits that it shares.
+
+Budget 0, the root, is the job's. The others are sub-budgets. One with an energy or dollar limit of
+its own has set those funds aside, so its calls take none of them from the job's payer.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +56,7 @@ class CallTotals:
         self._owner = owner
         self._clock = clock
         self.budgets: Final[dict[int, BudgetCalls]] = {}
-        self._external = NOTHING, 0
+        self._external = NOTHING, 0  # The funds and the number of calls on another node.
         self._root_held = [0, 0]
         """The energy and dollars that calls in flight hold, outside sub-budgets' own limits."""
 

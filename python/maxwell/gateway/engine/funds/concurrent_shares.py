@@ -70,7 +70,7 @@ def scaled_down(most: Amount, least: Amount, funds: Funds, *, slack: int = 0) ->
     if fits(most, funds):
         return most
     spans = astuple(most - least)
-    numerator, denominator = 1, 1
+    numerator, denominator = 1, 1  # The part of the way from `least` to `most` that fits.
     for available, floor, span in zip(funds, astuple(least), spans, strict=True):
         if available is not None and span and (available - floor) * denominator < numerator * span:
             numerator, denominator = max(0, available - floor), span

@@ -23,7 +23,7 @@ _SIDE_WORK_FACTOR_MAX: Final = 4
 
 
 class Forecast:
-    """Estimates in bounded time and memory.
+    """Estimates in bounded time and memory. A step is one reply, and costs are in any one unit.
 
     Attributes:
         continued: the number of conversations that have made a second call.
@@ -34,8 +34,9 @@ class Forecast:
     def __init__(self) -> None:
         self.continued = self._begun = self._spent = self.side_work = self._first_cost = 0
         self.patience_ns = _PATIENCE_NS_MIN
-        self._finished: dict[int, tuple[int, int]] = {}
-        # Inspect, smolagents and Pydantic AI deliver their answers through these tools.
+        self._finished: dict[int, tuple[int, int]] = {}  # The steps and cost of recent ones.
+        # Whether a reply that calls this tool, or none, ends its conversation. Inspect, smolagents
+        # and Pydantic AI deliver their answers through these tools.
         self._is_last: dict[str, bool] = dict.fromkeys(
             ("", "submit", "final_answer", "final_result"), True
         )
@@ -60,7 +61,7 @@ class Forecast:
         percent = _OUTLIER_PERCENT if self._finished else max(_OUTLIER_PERCENT, unknown)
         rest = sum(rests) // len(rests) if rests else (spent + last_cost) * percent // 100
         own = max(1, self._spent - self.side_work, self._spent // _SIDE_WORK_FACTOR_MAX)
-        return max(1, rest * self._spent // own)
+        return max(1, rest * self._spent // own)  # Side work adds to it in the ratio seen so far.
 
     def is_overlong(self, steps: int) -> bool:
         """Returns whether a conversation is so long that it may never end."""

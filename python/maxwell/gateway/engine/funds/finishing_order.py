@@ -48,17 +48,17 @@ class _Conversation:
     began_ns: int
     is_first_wave: bool
     may_be_child: bool
-    is_successor: bool = False
+    is_successor: bool = False  # It began after another had finished, as in a pool.
     steps: int = 0
     spent: int = 0
     last_cost: int = 0
     least: int = 0
     claim: int = 0
-    calls: int = 0
+    calls: int = 0  # Those that are waiting or in flight.
     idle_since_ns: int = 0
     tools: tuple[str, ...] | None = None
     """The tools of its last reply, until the next call."""
-    is_admitted: bool = False
+    is_admitted: bool = False  # Its next reply has been allowed.
     is_looping: bool = False
     is_deputy: bool = False
     """Whether it is a sub-agent that competes for funds in its parent's place."""
@@ -70,8 +70,8 @@ class FinishingOrder:
     def __init__(self, clock: Callable[[], int]) -> None:
         self._clock = clock
         self._forecast = Forecast()
-        self._open: dict[int, _Conversation] = {}
-        self._idle = OrderedDict[int, _Conversation]()
+        self._open: dict[int, _Conversation] = {}  # Includes the idle and the held ones.
+        self._idle = OrderedDict[int, _Conversation]()  # The longest idle is first.
         self._ended = OrderedDict[int, _Conversation]()
         self._held: dict[int, tuple[int, int]] = {}
         """The `_rank` of each. `_heap` has the same ranks, and outdated ones."""
@@ -80,9 +80,10 @@ class FinishingOrder:
         """Whether a conversation of several calls has begun after another one finished."""
         self._has_parents = False
         """Whether a conversation has paused for just as long as another one lasted."""
-        self._finished_began_ns = 0
+        self._finished_began_ns = 0  # The last one to finish ran from then to `_finished_ns`.
         self._heap: list[tuple[int, int]] = []
         self._claimed = self._first_wave = self._stalled_ns = 0
+        """The sum of all claims, the size of the first wave, and the time of the last stall."""
         self._busy_max = self._connections = 0
         """The most conversations that had calls at once, and the client's limit if it has one."""
         self._steps_max = self._drained_step = self._drained_ns = 0
@@ -90,6 +91,7 @@ class FinishingOrder:
         self._stalls = 0
         """How often in a row the admitted conversations fell silent while others were held."""
         self._replied_ns = self._child_ns = self._finished_ns = self._lock_step_until_ns = 0
+        """The first three are the times of the last reply, child's call and finish."""
 
     @property
     def open_count(self) -> int:
@@ -214,9 +216,11 @@ class FinishingOrder:
         was_open = one.number in self._open
         self._first_wave = self._first_wave or len(self._open)
         self._has_pool |= one.is_successor
+        # Lock step shows as a long silence that ends once all held ones have reached its step.
         is_level = self._drained_step == one.steps >= self._steps_max - 1
         if is_level and not was_open and self._finished_ns < one.idle_since_ns < self._drained_ns:
             self._lock_step_until_ns = now_ns + _LOCK_STEP_NS  # It waited for all others.
+        # It is a parent if another began just after its reply, and finished just now.
         if 0 <= self._finished_began_ns - one.idle_since_ns < _REACTION_NS:
             self._has_parents |= now_ns - self._finished_ns < _REACTION_NS
         is_own_pause = was_open or now_ns - self._replied_ns > _PROMPT_NS
@@ -288,6 +292,7 @@ class FinishingOrder:
             del self._idle[one.number]
             if one.tools is not None and self._forecast.on_silence(one.tools) and one.steps > 1:
                 self._forecast.on_finished(one.number, one.steps, one.spent)
+            # It is a stall if all others are held or idle, so that no call is under way.
             is_stalled = 0 < len(self._held) == len(self._open) - len(self._idle) - 1
             if is_stalled and one.idle_since_ns >= self._stalled_ns:
                 self._stalls, self._stalled_ns = self._stalls + 1, now_ns

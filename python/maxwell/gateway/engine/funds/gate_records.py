@@ -1,4 +1,4 @@
-"""The snapshot of a call's limits that the `gates` read, and their verdicts."""
+"""The snapshot of a call's limits that `gates` reads, and its verdicts. See there for the terms."""
 
 from __future__ import annotations
 
@@ -122,12 +122,12 @@ class Snapshot(Struct, frozen=True):
         has_expired: whether the offer expires on a reply of its model, and one has come.
     """
 
-    needs_bound: bool = False
+    needs_bound: bool = False  # It came under a soft limit, but a hard one now applies.
     is_paused: bool = False
     is_behind: bool = False
-    is_closed: bool = False
-    lacks_share: bool = False
-    is_runaway: bool | UnsetType = UNSET
+    is_closed: bool = False  # Its sub-budget has been closed.
+    lacks_share: bool = False  # Its node is cut off, and may not spend this much alone.
+    is_runaway: bool | UnsetType = UNSET  # A costly task, which must leave the daily limit.
     is_chosen: bool | UnsetType = UNSET
     funds: FundsSnapshot = UNREAD
     payer: Grant | PayerState | None = None

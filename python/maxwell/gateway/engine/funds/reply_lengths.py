@@ -1,4 +1,7 @@
-"""Learns from each model's replies how much room a trial needs, and what a call will cost."""
+"""Learns from each model's replies how much room a trial needs, and what a call will cost.
+
+Room is the trial's output maximum. A reply that it cuts is paid for, discarded and requested again.
+"""
 
 from __future__ import annotations
 
@@ -95,7 +98,7 @@ class ReplyLengths:
         allowed = sum(map(sum, self._replies)) * _WASTE_PERCENT // 100
         for longer, (output, input_cost) in enumerate(sorted(self._replies, reverse=True)):
             room = max(floor, _HEADROOM * output)
-            if longer * room <= allowed:
+            if longer * room <= allowed:  # Each longer reply would waste `room`, and its input.
                 best = room
             allowed -= input_cost
         return best

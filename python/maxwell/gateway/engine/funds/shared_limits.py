@@ -76,11 +76,11 @@ class SharedLimit:
         self._by_need: list[tuple[int, Ticket]] = []
         self._loans: dict[Hashable, int] = {}
         """The reservation of each call that has overtaken the first in this round."""
-        self._lent = 0
-        self._is_last_round = False
+        self._lent = 0  # The sum of `_loans`.
+        self._is_last_round = False  # Only overtaking calls still keep the first waiting.
         self._large_call: tuple[Hashable, int] | None = None
         """The large call in flight, and its need."""
-        self._large_calls_from_ns = 0
+        self._large_calls_from_ns = 0  # Large calls wait until then; see the second exception.
 
     @property
     def candidates(self) -> list[Ticket]:

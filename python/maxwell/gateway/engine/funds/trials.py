@@ -3,6 +3,7 @@
 A trial has a lower output maximum than the limit could pay for. The worker withholds its reply, and
 sends the call again if the reply was cut. The discarded replies of a limit should cost less than
 one worst-case call, so that a limit with that much room to spare still covers all of the work.
+That is the allowance. `whole` is what a call would reserve if it were not a trial.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ if TYPE_CHECKING:
 
 _WORST_CASE_PERCENT: Final = 90
 _FUNDS_DIVISOR: Final = 4
-"""Waste may reach this share of a worst-case call, and a quarter of the funds."""
+"""The allowance is this share of a worst-case call, but at most a quarter of the funds."""
 _REPLIES_PER_ALLOWANCE: Final = 8
-"""Trials in flight may hold half of that allowance, and one more per this many whole replies."""
+"""Trials in flight may hold half an allowance, and one more for every so many uncut replies."""
 _WASTE_KEPT_NS: Final = 86_400 * NS_PER_S
 """A daily limit has been renewed by then."""
 
@@ -50,9 +51,9 @@ class Waste:
 class Pool(NamedTuple):
     """Energy or dollars that a call shares with others."""
 
-    dimension: int
+    dimension: int  # The index of energy or of dollars in an `Amount`.
     free: int
-    held: int
+    held: int  # What the calls in flight have reserved.
     expected: int
     """The number of further calls that will probably need funds before this one ends."""
     waste: Waste
@@ -78,15 +79,15 @@ class Trials:
     def amount(self, request: Reserve) -> Amount | None:
         """Returns what a call would reserve as a trial; None if it cannot be one."""
         if (terms := request.trial) is None:
-            return request.enough
+            return request.enough  # The job's own node may have derived it already.
         input_tokens = 0 if request.demand is None else request.demand.input_tokens
         room = self.history.of(request.call).room(input_tokens, terms.cut_tokens)
         if room is None:
             return None
-        tokens = max(terms.shortest, terms.thinking_tokens + room)
+        tokens = max(terms.shortest, terms.thinking_tokens + room)  # The trial's output maximum.
         if 2 * tokens > terms.longest:
             return None  # It would free little.
-        spans = astuple(request.most - terms.base)
+        spans = astuple(request.most - terms.base)  # The cost of the longest reply's output.
         return terms.base + Amount(*(span * tokens // terms.longest + bool(span) for span in spans))
 
     def plan(self, request: Reserve, whole: Amount, pools: Iterable[Pool]) -> Trial | None:
@@ -99,20 +100,22 @@ class Trials:
         pools = [
             pool
             for pool in pools
-            if (pool.held or pool.expected)
-            and units[pool.dimension] < most[pool.dimension]
+            if (pool.held or pool.expected)  # Another call draws on the pool.
+            and units[pool.dimension] < most[pool.dimension]  # A trial would take less of it.
+            # The whole call would not fit even if all expected calls were trials.
             and most[pool.dimension] + pool.expected * units[pool.dimension] > pool.free
         ]
         return Trial(amount, pools) if pools else None
 
     def is_covered(self, request: Reserve, trial: Trial, now_ns: int) -> bool:
         """Returns whether the limits cover the waste if a trial is cut."""
-        replies = _REPLIES_PER_ALLOWANCE // 2 + self.history.of(request.call).confidence
+        risk_parts = _REPLIES_PER_ALLOWANCE // 2 + self.history.of(request.call).confidence
         for dimension, free, held, _, waste in trial.pools:
             units, lost = astuple(trial.amount)[dimension], waste.lost(now_ns)
             worst_case = astuple(request.most)[dimension] * _WORST_CASE_PERCENT // 100
             left = min(worst_case, (free + held + lost) // _FUNDS_DIVISOR) - lost
-            if units > left or waste.at_risk * _REPLIES_PER_ALLOWANCE > left * replies:
+            # The rest of the allowance must cover this trial, and bounds those in flight.
+            if units > left or waste.at_risk * _REPLIES_PER_ALLOWANCE > left * risk_parts:
                 return False
         return True
 

@@ -1,12 +1,12 @@
-"""Shares the turns that the calls of rival batches win at one limit, by the batches' weights.
+"""Shares the turns to start that rival batches' calls win at one limit, by the batches' weights.
 
 The calls still bid one by one, so together they get what they would without weights, and other
 work keeps its share. Each turn that one of them wins then goes to the batch that wins the same
 auction with its weight as the bid multiplier, and there to the call that has waited longest.
 
 Some calls are overdue: the weights must not keep them waiting any longer. Such a call goes next. In
-a batch that is behind, it may take a rival's turn only in return for one that its batch has given
-up. A short timeout would otherwise win more turns than without weights.
+a batch below the full weight, `PPM`, it may take a rival's turn only in return for one that its
+batch has given up. A short timeout would otherwise win more turns than without weights.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 _TEMPERATURE_LOG2: Final = 1
 """Shares then follow the square of the multiplier, whatever the node's temperature."""
 _FULL_MULTIPLIER: Final = 8
-"""That of the full weight. It keeps a looping call of the least weight within range."""
+"""The full weight's. It keeps the multiplier of a looping call of the least weight within range."""
 
 
 class OverdueCalls:
@@ -87,7 +87,7 @@ class OverdueCalls:
 
 
 class BatchTurns:
-    """The waiting calls of one pool's batches.
+    """The waiting calls of one pool, which is a set of batches that are weighed against each other.
 
     Attributes:
         bidders: the calls, by batch and by whether they loop.

@@ -33,7 +33,7 @@ _UNSERVED_NS: Final = 120 * NS_PER_S
 
 
 class AuctionTerms(NamedTuple):
-    """The node's settings for every auction."""
+    """The engine's settings for every auction."""
 
     temperature_log2: int
     reserve_ppm: int
@@ -71,9 +71,9 @@ class _Node[T]:
         self.bidders: Final[dict[int, _Node[T]]] = {}
         self.oldest_credit = 0
         """Positive if the next turn belongs to the child that has waited longest."""
-        self.bidder: int | None = None
+        self.bidder: int | None = None  # Its ID in its parent's auction.
         self.owed_wins = CALL_WINS
-        self.wins = self.prices_ppm = 0
+        self.wins = self.prices_ppm = 0  # Its wins since its last turn, and their summed prices.
         self.served_ns = -_UNSERVED_NS
 
 

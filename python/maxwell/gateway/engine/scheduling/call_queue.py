@@ -1,4 +1,8 @@
-"""The calls that wait for one limit, in the order in which they will start."""
+"""The calls that wait for one limit, in the order in which they will start.
+
+A turn is the right to start next. It costs a number of auction wins that grows with the call's
+size. Judged batches in the same pool are rivals, and share their calls' turns by their weights.
+"""
 
 from __future__ import annotations
 
@@ -74,10 +78,10 @@ class CallQueue:
         self._arrivals: list[int] = []
         """The `since_ns` of `calls`, in order. A call that comes back keeps its own."""
         self._numbers = count()
-        self._sizes: dict[str, RunningMean] = {}
+        self._sizes: dict[str, RunningMean] = {}  # The sizes of recent calls, by kind of limit.
         self._interval_ns = RunningMean()
         self.last_start_ns = 0
-        self._served_ns: int | None = None
+        self._served_ns: int | None = None  # The last start, unless the queue has emptied since.
         self.shortage: Shortage | None = None
         self.price_ppm = terms.reserve_ppm
 

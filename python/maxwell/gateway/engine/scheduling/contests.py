@@ -50,7 +50,7 @@ class BatchRater(Protocol):
 class _Contest(NamedTuple):
     queue: CallQueue
     """That of the provider's limit or of the power cap, whichever binds."""
-    pool: str
+    pool: str  # Only the batches of one pool are weighed against each other.
 
 
 class _Waiting:
@@ -110,8 +110,8 @@ class BatchContests:
         self._seen_ns: dict[_Contest, dict[str, int]] = {}
         """When each batch last had a waiting call."""
         self._weighted: dict[CallQueue, None] = {}
-        self._jobs_max: dict[str, int] = {}
-        self._jobs_min: dict[str, int] = {}
+        self._jobs_max: dict[str, int] = {}  # By batch, the most jobs that its weight allows.
+        self._jobs_min: dict[str, int] = {}  # By batch, the jobs that it needs to use its share.
         self._updated_ns = 0
 
     @property

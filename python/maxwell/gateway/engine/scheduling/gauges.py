@@ -71,7 +71,7 @@ class LearnedPace(Pace):
         self._refusals: deque[tuple[int, int]] = deque()
         """When the provider would have room again, and the units accepted until then."""
         self._per_minute_ppm = PPM
-        self._calls = self._doubt_ppm = self._grown_ns = 0
+        self._calls = self._doubt_ppm = self._grown_ns = 0  # These set the growth in `on_accepted`.
         self.needed_ns = since_ns
         """When it last delayed a call."""
 
@@ -95,6 +95,7 @@ class LearnedPace(Pace):
         self._set(
             max(units, accepted - before) * MINUTE_NS * _BACKOFF_PPM // max(NS_PER_MS, span_ns)
         )
+        # An estimate from n calls grows by a further 1 / (2 n^2) with each accepted call.
         self._doubt_ppm = PPM // (2 * max(1, (accepted - before) // max(1, units)) ** 2)
         self._calls = 0
         self.needed_ns = self.free_at_ns = self._grown_ns = room_ns
@@ -144,15 +145,15 @@ class ReportedLimit:
         self.dimension: Final = count.dimension
         self.limit = count.limit
         self._window_ns = count.period_ms * NS_PER_MS or MINUTE_NS
-        self._reset_ns_max, self._was_empty = 0, False
+        self._reset_ns_max, self._was_empty = 0, False  # `_resize` derives the period from these.
         self._remaining, self._remaining_at_ns = count.remaining, now_ns
-        self._is_period_wrong = False
+        self._is_period_wrong = False  # It refills much faster than its long period would allow.
         self._empty_at_ns = now_ns - self._time_ns(count.remaining)
-        self._taken = self._corrections = 0
+        self._taken = self._corrections = 0  # Running totals, against which a `Mark` is compared.
         self._margin_ppm = self._careful_until_ns = 0
-        self._pace: Pace | None = None
+        self._pace: Pace | None = None  # Spaces calls evenly, at `_even_ppm` of the limit.
         self._even_ppm = PPM
-        self._load_ns = self._load_at_ns = 0
+        self._load_ns = self._load_at_ns = 0  # Recent use as refill time, as of the last call.
         self.observed = 0
         """The number of the latest call whose response has been applied."""
 
@@ -204,14 +205,14 @@ class ReportedLimit:
         self._corrections += units
 
     def observe(self, count: Count, mark: Mark, coming: int, age_ns: int, now_ns: int) -> None:
-        """Applies the count for a call sent `age_ns` ago, which lacks `coming` units by then."""
+        """Applies the headers of a call sent `age_ns` ago. They omit `coming` units of output."""
         level = self._level(now_ns)
         self._check_period(count, now_ns - age_ns)
         self._resize(count)
         if self._is_period_wrong:
             self._window_ns = min(self._window_ns, MINUTE_NS)
         remaining = count.remaining - min(coming, self.limit // 2)
-        error = remaining - mark.uncorrected - self._corrections
+        error = remaining - mark.uncorrected - self._corrections  # Reported less predicted.
         if error < 0:  # A deficit may have been refilled since.
             refilled = age_ns * self.limit // self._window_ns - (self._taken - mark.taken)
             error = min(0, max(error, remaining + refilled - level))

@@ -39,8 +39,8 @@ _PLACE_KEPT_NS: Final = 2 * MINUTE_NS
 _PLACES_MAX: Final = 1_024
 _BACKOFF_NS: Final = NS_PER_S // 2
 _DOUBLINGS_MAX: Final = 5
-_UNCONTESTED: Final = Clearance()
-_WHILE_UP: Final = Clearance(retried=("unsent",))
+_UNCONTESTED: Final = Clearance()  # A clearance tells the worker about the limit and retries.
+_WHILE_UP: Final = Clearance(retried=("unsent",))  # A failed connection may then be retried.
 
 
 class JobCalls:
@@ -68,7 +68,7 @@ class JobCalls:
         self._resume = resume
         self._call_count = 0
         """The number of calls that have a place."""
-        self._held: dict[QueuedCall, None] = {}
+        self._held: dict[QueuedCall, None] = {}  # The places whose calls wait for a turn.
         self._places: dict[QueuedCall, None] = {}
         """The places that are kept for the job's next calls, oldest first."""
         self._limits: dict[ModelLimit, StatedLimits | None] = {}

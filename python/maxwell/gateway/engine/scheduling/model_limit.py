@@ -41,7 +41,7 @@ class ModelLimit:
         self.room: Final = ProviderLimit()
         self.queue: Final = CallQueue(terms)
         self.binding: Shortage | None = None
-        self.held_ns: int | None = None
+        self.held_ns: int | None = None  # When a call last had to wait here.
         self._output_tokens = RunningMean()
         self._output_uj = defaultdict[int, RunningMean](RunningMean)
         """By the bit length of `_longest_uj`, because short calls say little about long ones."""
@@ -106,7 +106,7 @@ class ModelLimit:
             mean = self._output_uj[_longest_uj(demand).bit_length()]
             mean.add(record.used.energy_uj - demand.input_uj)
         self.room.on_ended(sent, used)
-        for turn in call.charged if used else ():
+        for turn in call.charged if used else ():  # Its turns were priced without its true size.
             sizes = {"slots": now_ns - sent.sent_ns, "output_tokens": record.output_tokens}
             if (size := (sizes | {"power": record.used.energy_uj}).get(turn.kind)) is not None:
                 turn.correct(size)
@@ -129,6 +129,7 @@ class ModelLimit:
         return kind, None
 
     def _keep_slot(self, call: QueuedCall, record: CallRecord, now_ns: int) -> None:
+        """Keeps a local server's slot, with its cached prompt, for the conversation's next call."""
         slots, expected = self.room.slots, call.demand.cached_tokens
         if expected and call.delayed_by == "slots":  # Another prompt has had its slot.
             slots.is_eviction_costly = record.cached_tokens < expected - _RESTORED_SLACK_TOKENS

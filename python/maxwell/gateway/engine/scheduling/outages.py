@@ -24,7 +24,7 @@ class OutageBreaker:
     def __init__(self) -> None:
         self._failed: set[Hashable] = set()
         self._gap_ns = 0
-        self._widened_ns = -1
+        self._widened_ns = -1  # A call that was sent before then does not double the gap again.
         self._up_until_ns = 0
         self.free_at_ns = 0
 

@@ -70,7 +70,7 @@ class Sent:
         self.marks: Final[dict[str, Mark]] = {}
         self.stated: Final[dict[int, int]] = {}
         """What each of the tariff file's limits has counted."""
-        self.is_accepted = self.is_own_fault = False
+        self.is_accepted = self.is_own_fault = False  # See `_is_own_fault`.
         self.coming_output = 0
         self.lasting: tuple[Doubt, ...] = ()
 
@@ -90,15 +90,17 @@ class ProviderLimit:
         self._stated_paces: dict[int, Pace] = {}
         self._reported: dict[str, ReportedLimit] = {}
         self._learned: dict[int, LearnedPace] = {}
-        self._pause, self._paused_until_ns = _OVERLOAD, 0
+        self._pause, self._paused_until_ns = _OVERLOAD, 0  # The wait that a refusal has asked for.
         self.latest_refusal = _OVERLOAD
         self.latest_units: Units = (1, 0, 0, 0)
-        self._sent_count = self._sent_before_refusal = 0
-        self._was_soon = False
+        self._sent_count = self._sent_before_refusal = 0  # The latter is as of the last refusal.
+        self._was_soon = False  # The last refusal came within `_TRUSTED_CALLS` of the one before.
         self._accepted = [0] * len(DIMENSIONS)
         """The totals of the calls that were not refused."""
         self._samples: deque[tuple[int, list[int]]] = deque(maxlen=MINUTE_NS // _SAMPLE_NS)
+        """The value of `_accepted` about once a second, each with its time."""
         self._largest_tokens = self._refused_calls = self._refusals_in_row = 0
+        """The largest accepted call, and two counts of refusals that an accepted call resets."""
         self._coming_output = 0
         """The expected output of the calls in flight, which the provider has yet to count."""
 
@@ -348,6 +350,7 @@ class ProviderLimit:
         if answer.dimension == REQUESTS:
             return False
         if not self._largest_tokens:  # No call has been accepted yet.
+            # Blame the only call to be refused so far, or one half as large again as all others.
             others = (one.units[TOKENS] for one in self.in_flight if one is not sent)
             return self._refused_calls < 2 or 2 * sent.units[TOKENS] > 3 * max(
                 others, default=1 << 62

@@ -23,7 +23,7 @@ _QUALITY_PPM_MIN: Final = PPM // 8
 LOOP_DIVISOR: Final = 8
 """Divides the bid multiplier of a conversation that is looping."""
 _UNEXCUSED_NS_MAX: Final = 500 * NS_PER_MS
-"""A few samples of `HeldTime`."""
+"""A wait may count this long towards a time limit, because the engine only samples waits."""
 
 
 class Rival(NamedTuple):
@@ -59,7 +59,7 @@ class CallBidder(Protocol):
 
     @property
     def standing(self) -> Standing | None:
-        """See `CallWait.standing`."""
+        """Its batch's weight and share; see `CallWait.standing`."""
         ...
 
     @property

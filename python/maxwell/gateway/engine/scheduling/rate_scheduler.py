@@ -44,7 +44,7 @@ class RateScheduler:
     Attributes:
         contests: applies those weights.
         random: jitters back-offs.
-        windows: by the name of the batch.
+        windows: by the name of a batch, how many of its jobs may be active.
         jobs: those that have a held call, or a place that is kept for one.
     """
 

@@ -36,7 +36,7 @@ _GROWN_TOKENS: Final = 20_000
 _JOBS_PER_ENDED: Final = 4
 """Each job that ends shows that the prompts of this many grow no further."""
 _LIMITS_MAX: Final = 8
-_SCALE: Final = 1 << 20
+_SCALE: Final = 1 << 20  # The window is in fixed point, so it can grow by less than a job.
 
 
 class StartWindow:
@@ -50,12 +50,12 @@ class StartWindow:
     def __init__(self, now_ns: int, *, is_capped: bool) -> None:
         self.held_calls = 0
         self.asked_ns = now_ns
-        self._jobs = (_FIRST_CAPPED_JOBS if is_capped else FIRST_JOBS) * _SCALE
+        self._jobs = (_FIRST_CAPPED_JOBS if is_capped else FIRST_JOBS) * _SCALE  # The window.
         self._active = 0
         """The jobs that were active at `asked_ns`."""
-        self._ended = 0
+        self._ended = 0  # The number of jobs that have ended so far.
         self._cautious_until_ns = now_ns + _FIRST_CALLS_NS if is_capped else 0
-        self._was_pushed_back = False
+        self._was_pushed_back = False  # A limit has been full, so `_safe_jobs` no longer applies.
         self._limits: dict[ModelLimit, None] = {}
 
     @property

@@ -57,7 +57,7 @@ class GatewayProcess:
         self.workers: Final = WorkerPool(clock, self._spawn_another)
         self._numbers = count(NO_JOB + 1)
         self._jobs: dict[int, Gateway] = {}
-        self._ready: dict[int, None] = {}
+        self._ready: dict[int, None] = {}  # The jobs that have messages in their inboxes.
         self._waiting: dict[int, None] = {}
         """The jobs with a waiting call, oldest first."""
         self._retry_at: float | None = None

@@ -47,8 +47,8 @@ class WorkerPool:
     def __init__(self, clock: Clock, spawn: Callable[[], WorkerHandle | None]) -> None:
         self._clock = clock
         self._spawn = spawn
-        self._homes: dict[int, WorkerHandle] = {}
-        self._prefixes: dict[int, str] = {}
+        self._homes: dict[int, WorkerHandle] = {}  # The worker of each job.
+        self._prefixes: dict[int, str] = {}  # The start of each job's keys, which identifies it.
         self._handovers: list[tuple[int, Handover, socket.socket]] = []
         self._exited_cpu_ns = 0
         self.scaling: Final = WorkerScaling(min(WORKERS_MAX, len(os.sched_getaffinity(0))))
