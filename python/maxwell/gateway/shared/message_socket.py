@@ -25,6 +25,7 @@ class MessageSocket:
         self._buffer = memoryview(mmap.mmap(-1, _READ_BYTES, mmap.MAP_PRIVATE))
         self._incoming = bytearray()
         self._received: deque[socket.socket | None] = deque()
+        # Each entry has the unsent bytes, the attached socket, and whether to close it afterwards.
         self._outgoing: deque[tuple[memoryview, socket.socket | None, bool]] = deque()
         self._queued_connections = 0
 
@@ -100,7 +101,7 @@ class MessageSocket:
             for _, _, data in ancillary:
                 self._received.extend(socket.socket(fileno=one) for one in array.array("i", data))
             if is_truncated := flags & _TRUNCATED:
-                self._received.append(None)
+                self._received.append(None)  # The kernel has dropped the attached socket.
             *complete, rest = bytes(self._buffer[:size]).split(b"\n")
             if complete and self._incoming:
                 complete[0] = bytes(self._incoming) + complete[0]

@@ -2,7 +2,8 @@
 
 A node's gateway workers and its API process share the file. Records merge in any order, so peers
 and backups can exchange them. The table `owners` has the records of 0.4.0, which are read in place.
-They never expire, because they do not tell a file from a response.
+They never expire, because they do not tell a file from a response. Each change gets the next
+`position`, so a peer asks only for the changes after its cursor.
 """
 
 from __future__ import annotations

@@ -79,7 +79,7 @@ def _clause_patterns(clause: MatchLogic | None) -> Iterator[tuple[str, bool]]:
 
 
 def _steps(text: str, *, is_search: bool) -> int:
-    items = _parser.parse(re.sub(r"(?<=\w)\.\*$", "", text))  # It runs once, after a match.
+    items = _parser.parse(re.sub(r"(?<=\w)\.\*$", "", text))  # A final `.*` runs only once.
     has_flags = _FLAGS.search(text) is not None
     is_anchored = not has_flags and items.data[:1] == [(_parser.AT, _parser.AT_BEGINNING)]
     starts = NAME_LENGTH_MAX if is_search and not is_anchored else 1

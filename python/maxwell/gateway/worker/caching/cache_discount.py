@@ -1,4 +1,8 @@
-"""Adds cache markers to one call and prices their effect, or estimates it without the option."""
+"""Adds cache markers to one call and prices their effect, or estimates it without the option.
+
+A marker has Claude write the prompt up to it to a cache, which costs extra. A later call that
+begins with that prompt reads it for much less.
+"""
 
 from __future__ import annotations
 
@@ -65,8 +69,8 @@ class CacheDiscount(CallDiscount):
         self._tokens_min = _SONNET_TOKENS_MIN if "sonnet" in request.model else _TOKENS_MIN
         self._sent_s = time.monotonic()
         self._digest = ""
-        self._messages = self._passing_tokens = 0
-        self._previous: SentPrompt | None = None
+        self._messages = self._passing_tokens = 0  # The latter is the end that cannot be cached.
+        self._previous: SentPrompt | None = None  # The earlier prompt that this one extends.
         self._places: tuple[MarkerPlace, ...] = ()
         self._is_worthwhile = False
         self._is_rejected = False

@@ -1,4 +1,4 @@
-"""Ends the calls whose clients have gone."""
+"""Ends the calls whose clients have gone. Most are read to their end, to learn their cost."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Bounds the cost of one call, and tightens that bound by counting its input."""
+"""Bounds the cost of one call, and tightens that bound by counting its input.
+
+The first bound has a token for each byte of text. A request's open setting is one that affects the
+price and that it omits, such as `service_tier`, so that the provider account's default applies.
+"""
 
 from __future__ import annotations
 
@@ -118,7 +122,7 @@ class CallBounds:
         return self._bounds[key]
 
     def unchanged_bound(self, usual: CostBound) -> CostBound | None:
-        """Returns the bound without an added maximum, if it is known and exceeds `usual`."""
+        """Returns the bound if the gateway adds no output maximum, if known and above `usual`."""
         if self._own_output_max is None or self._own_output_max <= usual.longest:
             return None
         maximum = self.parsed.earlier_tokens_min + self._own_output_max

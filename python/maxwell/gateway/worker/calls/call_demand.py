@@ -62,11 +62,11 @@ class DemandEstimate:
         prompt = upstream.prompts.get(conversation)
         self._prompt = prompt if prompt is not None and prompt.model == parsed.model else None
         self._sent_s = 0.0
-        self.token_refusals = 0
+        self.token_refusals = 0  # How often a limit on tokens has refused the call.
         self.may_ration = True
         """Whether the call may go out as a trial to share a rate limit."""
         self._is_caching_asked = parsed.gets_markers or "cache_write_mtok" in parsed.input_kinds
-        self._was_warm = self._cache_life_ms() > 0
+        self._was_warm = self._cache_life_ms() > 0  # Its history was cached when it arrived.
 
     def demand(self, *, may_wait: bool, retries: int, retry_after_ms: int) -> Demand:
         """Returns the demand of the next attempt."""
@@ -141,6 +141,7 @@ class DemandEstimate:
         facts.is_caching |= record.cached_tokens > 0
         if prompt is None or not (self._was_warm and record.delay_ns and len(usage.passes) == 1):
             return 0, 0
+        # Input that missed the cache is blamed on the wait if the cache has expired or was evicted.
         lost = min(prompt.tokens, record.input_tokens) - record.cached_tokens
         has_expired = self._sent_s >= prompt.sent_s + self._cache_s
         is_evicted = self._upstream.slots and facts.is_caching

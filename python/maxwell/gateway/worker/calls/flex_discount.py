@@ -1,6 +1,8 @@
 """Sends a call to its provider's flex tier, and works out what that has saved.
 
-Every attempt reserves the standard price, because a provider may ignore the tier.
+That tier is cheaper, but may queue a call or refuse it. The call then pauses and tries again, until
+`is_active` is cleared and it uses the standard tier. Every attempt reserves the standard price,
+because a provider may ignore the tier.
 """
 
 from __future__ import annotations

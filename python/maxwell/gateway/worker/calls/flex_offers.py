@@ -1,4 +1,4 @@
-"""Finds out which calls have a cheaper flex tier, and what it costs at a reseller."""
+"""Finds out which calls have a flex tier, a cheaper and slower service, and what it costs."""
 
 from __future__ import annotations
 

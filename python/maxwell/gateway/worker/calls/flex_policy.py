@@ -1,6 +1,7 @@
 """Decides how long calls try a flex tier. All times are monotonic, and the caller passes them in.
 
-A change of tier can lose the prompt cache, so a call outwaits a short lack of capacity.
+That tier is cheaper than the standard one, but refuses calls when it lacks capacity. A change of
+tier can lose the prompt cache, so a call outwaits a short shortage.
 """
 
 from __future__ import annotations

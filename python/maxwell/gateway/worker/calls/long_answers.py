@@ -1,7 +1,8 @@
 """Follows the answers of Gemini 4, which can span several requests.
 
 Each reply ends with a continuation token, and the next request is billed for the output so far as
-input. The request's output maximum covers the whole answer.
+input. The request's output maximum covers the whole answer. The token hides how long that output
+is, so the job's `TokenHistory` remembers the least and the most that it can be.
 """
 
 from __future__ import annotations

@@ -83,21 +83,21 @@ class OutgoingBody:
         if upstream.sends_usage:
             request.hides_usage = False
         self._facts = upstream.facts(request.model)
-        self._keys = upstream.chat_keys(request.model)
+        self._keys = upstream.chat_keys(request.model)  # The names to try for the maximum.
         self._changed_keys = False
         self._shortest = reserved.bound.shortest
         self._searches_max = reserved.bound.searches_max
         self._longest = reserved.bound.longest
-        self._output_max: int | None = None
+        self._output_max: int | None = None  # The model's maximum, if an error has stated it.
         self._lowerings = 0
-        self._added_max: int | None = None
-        self._requested: int | None = None
+        self._added_max: int | None = None  # The highest maximum that fits the rate limit.
+        self._requested: int | None = None  # The tokens that the last refusal counted.
         self.limit = reserved.limit
         self.tier = reserved.tier
         self.changes: tuple[RequestChange, ...] = ()
         self._trial_limit = reserved.limit if reserved.is_trial else None
         terms, is_open_ended = upstream.terms(request.model), request.output_tokens is None
-        self._has_maximum = reserved.needs_maximum
+        self._has_maximum = reserved.needs_maximum  # The request has to state `limit`.
         if self.limit is not None and is_open_ended and self._has_maximum:
             self.limit = min(self.limit, max(self._shortest, self._facts.added_max or self.limit))
             # The funds must cover a second attempt with more room.

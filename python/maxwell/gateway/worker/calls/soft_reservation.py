@@ -47,6 +47,7 @@ class SoftReserver:
         """
         usual, demand = self._bounds.bound(None), wait.demand()
         unchanged = self._bounds.unchanged_bound(usual)
+        # First ask for enough energy to send the request without an added output maximum.
         offers = [usual] if unchanged is None else [unchanged, usual]
         forecast = self._forecast(demand, offers[0].longest)
         worst_case = offers[0].amount(offers[0].longest)

@@ -1,4 +1,7 @@
-"""Chooses the events that the gateway itself writes to a stream: signs of life, and late errors."""
+"""Chooses the events that the gateway itself writes to a stream: signs of life, and late errors.
+
+A sign keeps a client from timing out while its call waits or its reply is withheld.
+"""
 
 from __future__ import annotations
 

@@ -63,7 +63,7 @@ class ProviderConnection:
         self._alarm_at = 0.0
         self._is_writing = False
         self._written_bytes = 0
-        self._is_reused = self._has_paused = self._is_answered = False
+        self._is_reused = self._has_paused = self._is_answered = False  # `reuse` sets these.
         self._error: OSError | None = None
         self.receiver: Receiver | None = None
         self.reader: Final = SocketReader(connected.fileno(), [one.reader for one in sessions])
@@ -88,7 +88,7 @@ class ProviderConnection:
             Context().run(poller.add_reader, self._socket.fileno(), self._read)
 
     def reuse(self, *, has_paused: bool) -> None:
-        """Prepares for another request. After a pause, a router may have forgotten the flow."""
+        """Prepares for another request. If it was idle long, a router may have forgotten it."""
         if has_paused != self._has_paused:
             timeout_ms = _UNACKNOWLEDGED_MS_MAX * has_paused
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)

@@ -18,7 +18,7 @@ type _Deliver = Callable[[bytes | None, bool], None]
 
 
 class StreamPoller:
-    """Reads streaming sockets in rounds. Only the data that no relay takes reaches Python.
+    """Reads streaming sockets in rounds. Python gets only what native code cannot forward itself.
 
     Past capacity, rounds become rarer. Each stream then gets its chunks merged, which costs less,
     and new calls still start. While there are streams, the loop's selector must wait with `run`.

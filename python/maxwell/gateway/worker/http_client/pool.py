@@ -41,7 +41,7 @@ class IdleLimits:
     """How long each server keeps an idle connection. A request that meets its close can fail."""
 
     def __init__(self) -> None:
-        self._observed: dict[_Origin, tuple[float, float]] = {}
+        self._observed: dict[_Origin, tuple[float, float]] = {}  # A limit, and when to forget it.
 
     def limit_s(self, origin: _Origin, keep_alive: str) -> float:
         """Returns how long to keep a connection, given its response's `Keep-Alive` header."""

@@ -64,8 +64,8 @@ class Response:
         self._buffered: list[bytes] = []
         self._buffered_bytes = 0
         self._waiter: asyncio.Future[None] | None = None
-        self._relay: TextRelay | None = None
-        self._is_between_chunks = False
+        self._relay: TextRelay | None = None  # Forwards plain text events in native code.
+        self._is_between_chunks = False  # A relay can take over only at a chunk's boundary.
         self._error: Exception | None = None
         self.headers = self._message.headers
         self.status = self.received_bytes = 0

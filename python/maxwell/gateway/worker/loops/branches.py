@@ -75,7 +75,7 @@ class RecentSteps:
         self._hashes = array("q")
         self._window = b""
         self._action = 0
-        self._counters: tuple[int, ...] = ()
+        self._counters: tuple[int, ...] = ()  # Those of the last result, such as "step 3 of 50".
         self._counted_actions = 0
 
     def add(self, action: Fingerprint, result: Fingerprint) -> Novelty:
@@ -129,13 +129,13 @@ class Branch:
     def __init__(self, conversation: ConversationState) -> None:
         self.conversation = conversation
         self.keys: tuple[int, ...] = ()
-        self.refused_keys: tuple[int, ...] = ()
+        self.refused_keys: tuple[int, ...] = ()  # They keep a refusal with the client's retries.
         self.requests = 0
         self.novelty_bits: int | None = None
         self._recent = RecentSteps()
-        self._stale: Loop | None = None
-        self._rapid_repeats = 0
-        self._stored_action: Fingerprint | None = None
+        self._stale: Loop | None = None  # The current run of stale steps.
+        self._rapid_repeats = 0  # The repeats in a row that came sooner than `WAIT_NS`.
+        self._stored_action: Fingerprint | None = None  # For a request that only has a reference.
         self._stored_tools: tuple[str, ...] = ()
         self._last_cost = NOTHING
         self._answered_ns = 0

@@ -2,6 +2,8 @@
 
 A conversation's limit only lowers what its calls ask of their budget. Unlike a sub-budget, it sets
 nothing aside between calls, because nothing says when a conversation is over.
+A `Branch` is a chain of requests that each continue the last, and a header can name a conversation
+of several. A `Step` is a request's latest action and its result.
 """
 
 from __future__ import annotations

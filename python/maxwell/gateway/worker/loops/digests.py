@@ -1,4 +1,4 @@
-"""Hashes a reply alike whether it is streamed, whole, or repeated in the next request."""
+"""Hashes a reply alike whether streamed, whole or repeated, to find the request that follows it."""
 
 from __future__ import annotations
 

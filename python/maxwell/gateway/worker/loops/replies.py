@@ -1,4 +1,4 @@
-"""Collects the tool names of a response, and its action if the provider may store it."""
+"""Collects a response's tool names and its action (its tool calls or text), to detect loops."""
 
 from __future__ import annotations
 

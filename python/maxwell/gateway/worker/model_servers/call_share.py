@@ -44,11 +44,11 @@ _FLOCK: Final = struct.Struct("hhqqi4x")
 
 class _State(NamedTuple):
     read_at_ns: int = 0
-    server_ns: int = 0
-    per_call_ns: int = 0
+    server_ns: int = 0  # The server's CPU time at the last reading.
+    per_call_ns: int = 0  # The running total.
     slots: int = 0
     """An upper bound on the offsets of the locked bytes."""
-    gpu_reader_id: int = 0
+    gpu_reader_id: int = 0  # The gateway that adds to the GPU total at present.
     gpu_read_at_ns: int = 0
     gpu_server_uj: int = 0
     gpu_per_call_uj: int = 0

@@ -44,11 +44,11 @@ class ServerGpus:
         self._monitor, self._uuids, self._server = monitor, uuids, server
         self._readings: dict[str, Reading] = {}
         self._inventory: Inventory | None = None
-        self._own: list[Reading] = []
+        self._own: list[Reading] = []  # Those of the cards that the server is on.
         self._total_uj = 0
         self._history: deque[tuple[int, int, int]] = deque(maxlen=_HISTORY_LENGTH)
         """The start, end and energy of each recent addition to the total."""
-        self._labelled_ns: dict[str, int] = {}
+        self._labelled_ns: dict[str, int] = {}  # When each note for the bill last applied.
         self._labels: list[str] = []
         self._metered_ns: int | None = None
         """When the server was last seen on a card whose energy counts."""

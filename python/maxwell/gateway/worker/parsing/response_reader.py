@@ -82,7 +82,8 @@ def _read_unlabelled_stream(api: ApiAdapter, body: bytes, *, finds_objects: bool
 class StreamReader:
     """Follows a streamed response, and turns its chunks into the bytes for the client.
 
-    An event that differs from the one before only in its text is counted, but not decoded.
+    An event that differs from the one before only in its text matches that one's `template`. It is
+    counted and forwarded, but not decoded.
 
     Args:
         recorded: gets the events for the job's transcript.

@@ -75,7 +75,7 @@ class CallEstimate:
         self._bound = bound = reserved.bound
         self._input = bound
         """The cost with the best figure for the input so far."""
-        self._estimated_tokens = reserved.estimated_tokens
+        self._estimated_tokens = reserved.estimated_tokens  # Non-zero only under a soft limit.
         self._limit = limit or bound.longest
         self._has_hard_limit = reserved.limit is not None and not reserved.estimated_tokens
 
@@ -135,7 +135,7 @@ class CallEstimate:
             is_cancelled: whether the job ended the call.
             may_count: whether to allow a request to the provider's token-count endpoint.
         """
-        is_bound = is_cancelled or is_provoked(state)
+        is_bound = is_cancelled or is_provoked(state)  # The job may have caused the end.
         if is_bound and self._has_hard_limit:
             self.output.early_tokens_max = None
         notice_s = _NOTICE_S if is_cancelled else 0

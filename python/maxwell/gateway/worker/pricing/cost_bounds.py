@@ -1,4 +1,8 @@
-"""Computes the worst-case cost of a model call as a function of its output and its searches."""
+"""Computes the worst-case cost of a model call as a function of its output and its searches.
+
+Each search by the provider starts a round, in which the model reads all input again. Markers are
+the gateway's requests to cache the prompt, which make the input dearer.
+"""
 
 from __future__ import annotations
 

@@ -88,7 +88,7 @@ class OutputEstimate:
         self._sent_at = self._heard_at = clock()
         self._first_text_at: float | None = None
         self._shows_text = False
-        self._buffered_since: float | None = None
+        self._buffered_since: float | None = None  # Since when a tool call may hide output.
         self._text_bytes = 0
         self._body_bytes = 0
         self._searches = 0

@@ -62,7 +62,7 @@ _TEXT_RATES: Final = frozenset(
 )
 """With no other counts and rates than these, a cost is the sum of four products."""
 
-type _Kinds = tuple[tuple[str, ...], tuple[str, ...]]
+type _Kinds = tuple[tuple[str, ...], tuple[str, ...]]  # The names of input and output rates.
 
 
 class _Resolved(msgspec.Struct):

@@ -81,7 +81,7 @@ def price_usage(
         stated = None
     energy_uj, unrated_tokens, cost = 0, 0, Decimal(0)
     speeds = {entry.model: {"speed": entry.speed} for entry in request.attempts if entry.speed}
-    for name, counts in usage.passes:
+    for name, counts in usage.passes:  # Each is one run of a model, such as a fallback.
         if name in usage.tool_models:
             rates, context = upstream.listed(name), {}
             if rates.prices is None:

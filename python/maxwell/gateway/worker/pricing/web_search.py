@@ -46,6 +46,6 @@ class WebSearch(NamedTuple):
         """Bounds a call's total input. After each search, the model reads everything again."""
         if not self.bills_results:
             return prompt_tokens
-        readings = uses * (uses + 1) // 2
+        readings = uses * (uses + 1) // 2  # After the nth search, it reads n sets of results.
         own_tokens = output_tokens * (readings if self.renews_output else uses)
         return (uses + 1) * prompt_tokens + own_tokens + readings * RESULT_TOKENS

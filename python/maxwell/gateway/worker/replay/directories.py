@@ -19,7 +19,7 @@ _PATH_START: Final = r"(?:(?<![\w.~-])|(?<=\\[nt])|(?<=\\u00[0-9a-f]{2}))"
 """A path may also follow an escape, in JSON that is part of a text."""
 _PATH_END: Final = r"(?![\w-]|\.\w)"
 _LABELS: Final = (b"$RUN", b"$PROJECT", b"~/")
-"""A shared copy has these in the place of its author's directories."""
+"""A shared copy, which is a published transcript, has these instead of its author's directories."""
 _REASONING_TYPES: Final = ("thinking", "redacted_thinking", "reasoning", "thought")
 
 
@@ -62,7 +62,7 @@ class Move:
 
 
 def has_broken_seal(reply: object, directories: Sequence[str]) -> bool:
-    """Returns whether a shared copy may have masked a path in reasoning that `is_sealed`."""
+    """Returns whether publishing the transcript may have masked a path in signed reasoning."""
     pending = [reply] if any(path.startswith(("$", "~")) for path in directories) else []
     while pending:
         if is_list(item := pending.pop()):

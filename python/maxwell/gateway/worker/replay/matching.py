@@ -83,7 +83,8 @@ class _Part(NamedTuple):
 class Shaper:
     """Shapes the requests of one process, as if it had run in the directories `present`.
 
-    Both are `Exchange.directories`. `is_home_moved` says whether the recordings have another home.
+    Both list a working directory, a project and a home. `is_home_moved` says whether the recordings
+    have another home. A shared copy is a published transcript, in which those paths are masked.
     """
 
     def __init__(

@@ -46,7 +46,7 @@ class RecordedReply(NamedTuple):
     shape: Shape
     shaper: Shaper
     reply: bytes
-    is_borrowed: bool
+    is_borrowed: bool  # Another job has paid for it, so this job's limits count its cost.
 
     @property
     def id(self) -> str:
@@ -130,7 +130,7 @@ class RecordedReplies:
     def _shaper_for(self, directories: tuple[str, ...]) -> Shaper:
         present = self._replay.directories
         if self._is_home_moved is None:
-            self._is_home_moved = directories[2:] != present[2:]
+            self._is_home_moved = directories[2:] != present[2:]  # The third is the home directory.
         return Shaper(directories, present, is_home_moved=self._is_home_moved)
 
     def _replies_in(self, recording: Recording) -> Iterator[RecordedReply]:

@@ -1,4 +1,7 @@
-"""Serves the HTTP/1 requests on one client's connection, each in its own task."""
+"""Serves the HTTP/1 requests on one client's connection, each in its own task.
+
+Any worker may accept a connection, and hands it over if a request's key is of another's job.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Sends a job's exchanges to the engine, which appends them to the job's transcript."""
+"""Sends a job's exchanges to the engine, which appends them to the job's transcript.
+
+An exchange is a request and its reply. A request is stored as its difference from an earlier one,
+its base.
+"""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ class StreamedReply:
     def __init__(self) -> None:
         self._reply: Json = {}
         self._bytes_left = _EVENTS_BYTES_MAX
-        self._model, self._similar = b"", bytearray()
+        self._model, self._similar = b"", bytearray()  # An event, and later ones of its form.
         self.problem = ""
 
     @classmethod
@@ -74,14 +74,14 @@ class StreamedReply:
             return
         model, events = self._model, bytes(self._similar)
         self._similar.clear()
-        literals, gaps = split_event(model)
+        literals, gaps = split_event(model)  # Its fixed parts, and the kinds of those between.
         if any(model.count(literal) > 1 for literal in literals):
             for event in unlabelled_events(events) or [events]:
                 self.add(event_data(event), len(event))
             return
         joined = [literals[0]]
         for before, gap, after in zip(literals, gaps, literals[1:], strict=False):
-            if gap == "t":
+            if gap == "t":  # Generated text is joined. Any other gap takes its last value.
                 joined += [piece.partition(after)[0] for piece in events.split(before)[1:]]
             else:
                 joined.append(events.rpartition(before)[2].partition(after)[0])
