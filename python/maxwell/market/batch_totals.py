@@ -65,8 +65,8 @@ class BatchTotals:
     def __init__(self) -> None:
         self._by_batch: dict[str, TotalSpend] = {}
         self._limits_microusd: dict[str, int] = {}
-        self._reserved: Counter[str] = Counter()
-        self._held_remotely: Counter[str] = Counter()
+        self._reserved: Counter[str] = Counter()  # The part of `TotalSpend` that may yet be freed.
+        self._held_remotely: Counter[str] = Counter()  # This is not a part of `TotalSpend`.
         self._changed: set[str] = set()
         self.withheld_microusd: dict[str, int] = {}
         self.meters: Final[dict[str, CostMeter]] = {}

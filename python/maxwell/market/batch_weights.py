@@ -100,14 +100,14 @@ def shares_ppm[K](weights_ppm: Mapping[K, int]) -> dict[K, int]:
 
 
 def _proven_rate(evidence: Evidence) -> _Rate:
-    """Returns a batch's rate if its running tasks are half done."""
+    """Returns a batch's rate as the one to beat: cautiously, with its running tasks half done."""
     ended = max(1, evidence.ended, evidence.solved)
     cost = max(2 * PPM * evidence.cost // (2 * ended + evidence.running), _least_cost(evidence))
     return _Rate(evidence.solved * PPM // ended, cost, _hoped_rate(evidence).variance_ppm)
 
 
 def _hoped_rate(evidence: Evidence) -> _Rate:
-    """Returns a batch's rate with two more tasks, of which one and a half are solved."""
+    """Returns a batch's rate as a challenger: with two more tasks, one and a half solved."""
     ended = max(evidence.ended, evidence.solved)
     solved_ppm = (2 * evidence.solved + 3) * PPM // (2 * ended + 4) or 1
     verdicts_ppm = (PPM - solved_ppm) * PPM // (solved_ppm * (ended + 2))

@@ -80,7 +80,7 @@ class DailyLimits:
         today, before = self._today(), (int(self.clock()) - step_s) // DAY_S
         for account, row in self._by_account.items():
             if row.day < before:
-                row.day = min(row.day, today - 1)
+                row.day = min(row.day, today - 1)  # It was already out of date, and stays so.
             elif row.day != today + 1:  # After a short step back, midnight must not count twice.
                 row.day = today
             self._changed.add(account)

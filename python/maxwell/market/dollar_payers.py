@@ -41,8 +41,8 @@ class DollarPayers:
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
         self._funders: dict[str, str] = {}
-        self._floors: dict[str, int] = {}
-        self._rations: Mapping[str, int] = {}
+        self._floors: dict[str, int] = {}  # By payer, the balance that it leaves to its source.
+        self._rations: Mapping[str, int] = {}  # Those of the latest `refill`.
         self.income_mw: Mapping[str, int] = {}
         self.demands: dict[str, tuple[int, int]] = {}
         self.numbers: dict[str, int] = {}

@@ -1,7 +1,7 @@
 """Double-entry bookkeeping: every entry conserves credits and leaves no negative balance.
 
-Each balance has a class and a name. Running totals per class make the conservation check O(1) per
-entry; `check` does a full recount.
+Each balance has a class and a name. A `lease` is a process's, and a `sponsor` pays rewards. Running
+totals per class make the conservation check O(1) per entry; `check` does a full recount.
 """
 
 from __future__ import annotations

@@ -65,13 +65,13 @@ class PowerMint:
 
         The current shares apply only to energy above this amount.
         """
-        self._minted_before = 0
+        self._minted_before = 0  # The credits that were minted under earlier shares.
         self._elapsed_ns = 0
         self._system_uj = 0
         self._cap_ppm = PPM
         self._cap_pj = 0
         """Sub-microjoule remainder of the energy allowed by the cap."""
-        self._granted_pj = 0
+        self._granted_pj = 0  # All that may be minted so far, before system energy is deducted.
 
     @property
     def net_mw(self) -> int:

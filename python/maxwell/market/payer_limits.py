@@ -18,7 +18,7 @@ _UNKNOWN: Final = PayerLimit(2 * KNOWN_MICROUSD_MAX)
 
 
 class PayerLimits(Protocol):
-    """Counts one job's model calls against those limits, which are named by their `Blocker`."""
+    """Counts one job's model calls against those limits, named `total`, `daily` and `grant`."""
 
     def remaining_microusd(self) -> Mapping[str, int | None]:
         """Returns what calls may still reserve under each limit; None if it is not set."""
@@ -115,7 +115,7 @@ class RemoteLimits:
     def __init__(self, *, is_limited: bool, is_soft: bool = False) -> None:
         self._is_soft = is_soft
         self.limits: Mapping[str, PayerLimit] = {"daily": _UNKNOWN} if is_limited else {}
-        self._counted_microusd = 0
+        self._counted_microusd = 0  # What the job has spent or reserved under `limits`.
 
     def remaining_microusd(self) -> Mapping[str, int | None]:
         counted = self._counted_microusd

@@ -184,7 +184,6 @@ class QuestionBook:
 
     @property
     def names(self) -> frozenset[str]:
-        """Names of the prediction rewards."""
         return frozenset(self._questions)
 
     @property

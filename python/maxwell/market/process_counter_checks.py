@@ -1,4 +1,9 @@
-"""The invariants of a process's shared-memory counters (its slot), which the ledger checks."""
+"""The invariants of a process's shared-memory counters (its slot), which the ledger checks.
+
+Each credit that a slot has been `funded` with is still held, was spent, or has left: `sent` to a
+process or a request, `staked` on a prediction, or `returned`. A lease's `_seen` fields have the
+slot's values at the last settlement.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """The format of a node's redo log, which makes model calls durable between two commits.
 
-A run's node signs what it replays, so it ends each record with a newline and an HMAC.
+Each commit starts a new generation, so older records in the file are ignored. A run's node signs
+what it replays, so it ends each record with a newline and an HMAC.
 """
 
 from __future__ import annotations

@@ -89,7 +89,6 @@ class ResolverState:
             self._changes[str(key)] = None if value is None else str(value)
 
     def recall(self, known: Mapping[str, str]) -> None:
-        """Restores persisted state."""
         raise NotImplementedError
 
     def keep_only(self, processes: Collection[int]) -> None:

@@ -1,7 +1,7 @@
 """Pays guests from a sponsor's escrow for results that the host has verified.
 
-Each distinct result is paid once, to the first process that reports it. A reward stays open until
-its sponsor's escrow is empty, so the last payment may be partial.
+A reward's resolver verifies each line. Each distinct result is paid once, to the first process that
+reports it. A reward stays open until its escrow is empty, so the last payment may be partial.
 
 In deterministic mode the outcome depends only on call order. Otherwise lines are queued when
 verification is slow (`maxwell.market.verification_queue`), and `regex` searches can time out.

@@ -52,8 +52,8 @@ class AuditState(msgspec.Struct):
     """Audit state accumulated over the segments read so far."""
 
     first: SegmentResult | None = None
-    before: SegmentResult | None = None
-    snapshot: LedgerSnapshot | None = None
+    before: SegmentResult | None = None  # The latest segment so far.
+    snapshot: LedgerSnapshot | None = None  # The latest signed totals of the ledger.
     segments: int = 0
     batches: int = 0
     receipts: int = 0

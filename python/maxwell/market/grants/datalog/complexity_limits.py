@@ -48,7 +48,7 @@ def fact_limit(programs: Sequence[Program]) -> int:
     initial = Counter(["time", "module", *(fact.name for fact in facts)])
     counts, iterations = _count_facts(initial, rules)
     for limit in (FACTS_MAX, FACTS_MAX // 3, FACTS_MAX // 6):
-        total = max(initial.total(), min(limit, counts.total()))
+        total = max(initial.total(), min(limit, counts.total()))  # The most facts at this limit.
         steps = iterations * sum(_rule_steps(rule, counts, total, size) for rule in rules)
         steps += sum(_rule_steps(query, counts, total, size) for query in queries)
         if steps <= STEPS_MAX:
@@ -106,7 +106,7 @@ def _expression_steps(ops: Expression, variable_size: int, bindings: int) -> tup
             size = left_size + right_size
             for operand, other_size in ((left, right_size), (right, left_size)):
                 if isinstance(operand, Closure):
-                    calls = other_size if operand.parameters else 1
+                    calls = other_size if operand.parameters else 1  # Once for each item.
                     body, result = _expression_steps(
                         operand.body, max(variable_size, calls), bindings + calls
                     )
