@@ -1,6 +1,7 @@
 """Cluster membership: connects the reconciler to JetStream, peers and the engine.
 
-This code runs in the node's API process and uses the local engine as an ordinary client.
+This code runs in the node's API process and uses the local engine as an ordinary client. Each pass
+of `_reconcile_loop` asks the reconciler for actions, which `_execute` hands to the services.
 """
 
 from __future__ import annotations
@@ -222,7 +223,7 @@ class Member:
                 self.reconciler.leases.is_draining = True  # Do not reschedule jobs onto this node.
                 self.reconciler.leases.is_shutting_down = True
                 await self.local_jobs.close()
-                for task in workers[1:]:
+                for task in workers[1:]:  # `_leave` still needs the first, `store.listen`.
                     task.cancel()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(LEAVE_TIMEOUT_S):
@@ -288,6 +289,7 @@ class Member:
             )
 
     def _set_drain_deadline(self, deadline: str) -> None:
+        """Publishes the time until which a drain leaves running jobs alone; empty for none."""
         reconciler = self.reconciler
         reconciler.metrics = replace(reconciler.metrics, drain_deadline=deadline)
         self.thermal.drain(is_on=reconciler.leases.is_draining and not deadline)
@@ -330,7 +332,7 @@ class Member:
         return reconciler.nodes[self.name]
 
     async def check_health(self) -> None:
-        """Brings `Reconciler.health` up to date."""
+        """Reads the engine's status now, so that `Reconciler.health` is up to date."""
         await self._monitor.refresh()
 
     def has_jobs_of(self, home: str) -> bool:
@@ -431,7 +433,7 @@ class Member:
             with suppress(TimeoutError, NatsError):
                 await self.nats_warnings.check(store, self.client)
             await asyncio.sleep(interval_s)
-            if self.reconciler.successor_of("") == self.name:
+            if self.reconciler.successor_of("") == self.name:  # It is the first node by name.
                 await self.rows.load_nodes()  # An outdated peer may not announce itself.
 
     async def _leave(self) -> None:

@@ -58,7 +58,6 @@ class StandaloneNode(msgspec.Struct, kw_only=True, frozen=True):
 
 
 def membership() -> ApiRequest[Membership]:
-    """Builds a request for a node's contact with its cluster."""
     return ApiRequest("GET", MEMBERSHIP, Membership)
 
 
@@ -68,5 +67,4 @@ def remove(name: str) -> ApiRequest[ClusterNode]:
 
 
 def fail_fan(name: str) -> ApiRequest[str]:
-    """Builds a request to simulate a fan failure."""
     return ApiRequest("POST", f"{NODES}/{name}/fan", str)

@@ -1,4 +1,4 @@
-"""Cluster decisions without I/O: leases, placement and reconciliation.
+"""Cluster decisions without I/O. Start at `reconciler`; `maxwell.cluster` defines the terms.
 
-A queued job that gets a bid or energy then waits only for memory, and bids for cores.
+A user's bid or top-up makes a queued job *urgent*: it waits only for memory, and bids for cores.
 """

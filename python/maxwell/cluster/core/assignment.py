@@ -103,7 +103,7 @@ class JobAssignment:
         return self._cache.write(replace(row, node=target))
 
     def is_queued(self, row: JobRow) -> bool:
-        """Returns whether a job waits for free cores. A single job does so only once."""
+        """Returns whether a job uses the work queue. Outside a batch, only a first start does."""
         if not self.has_queue or row.is_urgent or _is_tied(row):
             return False
         if row.schema > self._members.ring.schema:

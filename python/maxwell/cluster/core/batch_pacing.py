@@ -37,7 +37,7 @@ class BatchPacing:
         return bool(self._answer.refused) or not all(map(self._answered_starts, self._answer.rooms))
 
     def starts(self, batch: str, row: JobRow) -> int:
-        """Returns how many more jobs like `row` this node may claim. The first needs no room."""
+        """Returns how many more jobs like `row` may be claimed. One may if none runs here yet."""
         if row.is_paced:
             self._wanted[batch] = row
         if batch in self._answer.refused:

@@ -48,10 +48,10 @@ class Free(NamedTuple):
 class _Use(NamedTuple):
     """The cores and memory that one or more processes use."""
 
-    busy_cores: int = 0
-    held_cores: int = 0
+    busy_cores: int = 0  # Those of processes that are awake.
+    held_cores: int = 0  # Also counts those of sleeping jobs.
     memory_bytes: int = 0
-    promised_bytes: int = 0
+    promised_bytes: int = 0  # The unused part of the jobs' memory limits.
 
 
 class Capacity:
@@ -71,9 +71,9 @@ class Capacity:
         self.idle_headroom_mw = 0
         self.pacing: Final = BatchPacing(self._jobs)
         self._loads: dict[str, ProcessLoad] = {}
-        self._exited: dict[str, int] = {}
+        self._exited: dict[str, int] = {}  # The IDs of exited processes whose attempts remain.
         self._available_bytes: int | None = None
-        self._uses: dict[str, _Use] = {}
+        self._uses: dict[str, _Use] = {}  # By process name. `_total` is always their sum.
         self._total, self._counted_cores = _Use(), 0
 
     def on_sample(self, loads: Mapping[str, ProcessLoad], available_bytes: int) -> None:
@@ -104,7 +104,6 @@ class Capacity:
 
     @property
     def cores(self) -> int:
-        """The node's cores."""
         return max(1, self._leases.metrics.cells)
 
     def free(self) -> Free:

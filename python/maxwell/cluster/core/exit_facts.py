@@ -46,11 +46,12 @@ def exit_facts(row: JobRow | None, exited: Process) -> ExitFacts:
 
 
 def _runs_scored_command(row: JobRow) -> bool:
+    """Returns whether a job's batch scores it, and the job runs its command, not only a judge."""
     return row.has_follow_ups and row.judged is None
 
 
 def _is_restart_implied(row: JobRow) -> bool:
-    """Returns whether a row has its policy from `PortableBatch.filled`, and not from its user."""
+    """Returns whether a row's `restart` is `lost` because its batch set that, not its user."""
     if row.restart != "lost" or not _runs_scored_command(row):
         return False
     submitted = msgspec.json.decode(row.work, type=Submission).process or {}

@@ -1,4 +1,8 @@
-"""Decides when a node steps aside because of a problem, and when it returns."""
+"""Decides when a node steps aside, which means that it takes no work, and when it returns.
+
+A problem with storage or with starting jobs begins at its `_since_ms`. It is cleared by the first
+report after its `_until_ms`, which each further report of a storage problem postpones.
+"""
 
 from __future__ import annotations
 
@@ -71,7 +75,7 @@ class Health:
             self._storage_until_ms = now_ms + calm_ms
         elif now_ms >= self._storage_until_ms:
             self._storage_problem = ""
-        if can_commit or self.can_commit:
+        if can_commit or self.can_commit:  # Otherwise, keep the time of the first failure.
             self._unwritable_since_ms = None if can_commit else now_ms
         if now_ms >= self._start_until_ms:
             self._start_problem = ""

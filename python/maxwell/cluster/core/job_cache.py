@@ -75,11 +75,11 @@ class JobCache:
     Attributes:
         rows: job rows, by name.
         unsettled: those that still need work. No periodic task visits the others.
-        seen: the latest revision of each cached or deleted row.
+        seen: each cached or deleted row's latest revision, which the store raises with every write.
         attempts: a read-only view of the local attempts, by job name.
         withdrawn: the `made_at` of each failed submission that a delayed write may still create,
             by job ID.
-        to_restore: rows from before a JetStream rollback.
+        to_restore: newer rows to write back, because the store has lost writes in a *rollback*.
         writing: the jobs with a write in flight.
         dirty: the jobs to reconcile in the next pass.
         uncounted: the local jobs whose row or attempt has changed since `Capacity` counted them.

@@ -35,7 +35,6 @@ TRANSITIONS: Final[dict[Phase, tuple[Phase, ...]]] = {
 
 
 def phase_of(row: JobRow) -> Phase:
-    """Derives a row's phase."""
     if row.state != "waiting":
         return row.state
     if row.node:

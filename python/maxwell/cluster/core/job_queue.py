@@ -41,10 +41,10 @@ STALL_MS: Final = 60_000
 Otherwise, jobs that never sleep or exit would keep all later jobs out of the auction.
 """
 POLL_MS: Final = 500
-"""Interval at which a node that is not preferred looks for jobs that no other node has taken."""
+"""Interval at which a node in the mode `poll` looks for jobs that no other node has taken."""
 
 type PullMode = Literal["wait", "poll"]
-"""A preferred node waits at the queue, and so gets a new job before any node that polls."""
+"""A node with a free core and no cheaper peer waits at the queue, ahead of the nodes that poll."""
 
 
 class JobQueue:

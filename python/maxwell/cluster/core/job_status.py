@@ -103,7 +103,6 @@ def funding_wait(row: JobRow) -> str:
 
 
 def name_taken_error(name: str) -> NodeError:
-    """Returns the error for a process name that is already in use."""
     return NodeError(
         f"process name {name!r} is already in use",
         code="MX2005",
@@ -126,7 +125,6 @@ def encode_error(error: MaxwellError) -> str:
 
 
 def decode_error(text: str) -> MaxwellError:
-    """Decodes an error that `encode_error` produced."""
     error = requests.decoder_of(api.Error).decode(text.encode())
     return error_of(error.code, error.message, hint=error.hint)
 
@@ -395,7 +393,6 @@ def with_job_cost(process: api.Process, row: JobRow) -> api.Process:
 
 
 def with_cost(process: api.Process, cost: AttemptCost) -> api.Process:
-    """Adds energy, credits and bits to a process status."""
     return replace(
         process,
         energy_uj=process.energy_uj + cost.energy_uj,

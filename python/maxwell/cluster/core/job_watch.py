@@ -45,7 +45,7 @@ class JobWatch:
     """Decides which job rows this node reads, passes on, drops and deletes.
 
     Attributes:
-        loaded: the home nodes whose unsettled jobs are all cached.
+        loaded: the home nodes whose unsettled jobs are all cached, after a *scan* of every row.
     """
 
     def __init__(self, members: Membership, cache: JobCache) -> None:
@@ -53,7 +53,7 @@ class JobWatch:
         self.loaded: Final[set[str]] = set()
         self._scanning: set[str] | None = None
         """The homes for which the scan in progress is still valid."""
-        self._changed_ms = 0
+        self._changed_ms = 0  # When the membership last changed.
         self._outbox: list[Action] = []
         self._reread_ms: dict[str, int] = {}
         self._rereads: list[tuple[int, str]] = []
@@ -151,7 +151,7 @@ class JobWatch:
             heappush(self._rereads, (due_ms, name))
 
     def visit(self, name: str, now_ms: int) -> None:
-        """Keeps a row cached for another `VISIT_MS`."""
+        """Keeps a row cached for another `VISIT_MS`, even if this node has no part in it."""
         self._visits[name] = now_ms + VISIT_MS
         self._visits.move_to_end(name)
 

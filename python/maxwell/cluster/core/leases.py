@@ -81,25 +81,25 @@ class LeaseManager:
         self.is_shutting_down = False
         self.rival: NodeRow | None = None
         self.is_duplicate = False
+        # Whether the store has confirmed a heartbeat, and whether a copy has sent a further one.
         self._has_joined = self._has_rival_renewed = False
         self._pending_heartbeats: dict[int, tuple[int, int]] = {}
         """The send time and the connection of each unconfirmed heartbeat."""
         self._sent_beats: deque[int] = deque(maxlen=BEATS_MAX)
         self._last_heartbeat_ms = -HEARTBEAT_MS
         self._lease_deadline_ms = -1
-        self._last_confirmed_ms = 0
+        self._last_confirmed_ms = 0  # Like the next two fields, a value of `_awake_ms`.
         self._connected_since_ms = 0
         """When the current period of uninterrupted connectivity began."""
         self._heard_ms: dict[str, int] = {}
         """When each node's row last changed, or this node began to watch it."""
         self._watched: set[str] = set()
         self._writing: set[str] = set()
-        self._clock_ms = 0
+        self._clock_ms = 0  # The latest `now_ms`.
         self._awake_ms = 0
         """Elapsed time in which this node was awake and could receive heartbeats."""
 
     def on_node_update(self, row: NodeRow, now_ms: int) -> None:
-        """Handles a new revision of a node's row."""
         self._heard_ms[row.name] = self._advance_clock(now_ms)
         if row.name != self._name:
             return

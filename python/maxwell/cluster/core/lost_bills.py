@@ -1,7 +1,9 @@
 """Corrects the model bill of a job that has left a silent node, once that node returns.
 
-Later attempts inherit the last checkpoint, in which calls in flight have their maximum cost, and
-their limits keep counting that. A batch takes its calls and cost from `batch.core.charges`.
+Later attempts inherit the last usage that the node stored, in which calls in flight have their
+maximum cost, and their limits keep counting that. `row.lost_bills` remembers what was assumed, and
+`row.overbilled` gets its excess over the true bill, which the job's status subtracts. A batch takes
+its calls and cost from `batch.core.charges` instead.
 """
 
 from __future__ import annotations
@@ -54,5 +56,5 @@ def _excess(
     row: JobRow, assumed: tuple[ModelBill, ...], true: tuple[ModelBill, ...]
 ) -> tuple[ModelBill, ...]:
     excess = Bill((*row.overbilled, *assumed, *(one.negated() for one in true)))
-    # A restart has dropped what its predecessor had borrowed.
+    # `row.usage` no longer has the replies reused from other jobs, which a restart drops.
     return JobUsage(models=tuple(excess.models())).without_borrowed().models

@@ -39,7 +39,7 @@ class Ring:
         up: the nodes that are up and not outdated, including this one, in name order.
         group: the next `GROUP_SIZE` of them after this node.
         watched: the peers whose heartbeats this node receives.
-        homes: the home nodes whose jobs this node coordinates.
+        homes: the home nodes whose jobs this node queues and restarts; see `coordinator_of`.
     """
 
     def __init__(self, name: str, nodes: Mapping[str, NodeRow]) -> None:
@@ -52,7 +52,7 @@ class Ring:
         rows = [row for row in live if row.name not in self.outdated]
         self.up: Final = sorted(row.name for row in rows)
         self._up = frozenset(self.up)
-        self._sick = frozenset(row.name for row in rows if row.problem)
+        self._sick = frozenset(row.name for row in rows if row.problem)  # They take no work.
         self._older = {row.name: row.schema_max for row in rows if row.schema_max < SCHEMA_VERSION}
         self._holders = {home: row.name for row in rows for home in row.adopted}
         self.group: Final = self._after(name, GROUP_SIZE)
@@ -123,7 +123,6 @@ class Membership:
 
     @property
     def ring(self) -> Ring:
-        """The current roles."""
         if self._ring is None:
             self._ring = Ring(self.name, self.nodes)
         return self._ring

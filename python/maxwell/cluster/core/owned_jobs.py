@@ -87,7 +87,6 @@ class OwnedJobs:
         self._cache.set_attempt(name, LocalAttempt(job, fence, 0))
 
     def on_started(self, name: str, fence: int, pid: int) -> None:
-        """Records that a job's process has started on this node."""
         attempt = self._cache.attempt_to_change(name, fence)
         if attempt is not None and attempt.state == "starting":
             attempt.state, attempt.pid = "running", pid
@@ -383,7 +382,6 @@ def _with_grant_released(row: JobRow) -> JobRow:
 
 
 def _with_pid(row: JobRow, local: LocalAttempt) -> JobRow:
-    """Returns the row with the ID of its local process filled in."""
     return replace(_with_billed_pid(row, local), pid=local.pid or row.pid)
 
 

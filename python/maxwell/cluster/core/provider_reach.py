@@ -1,4 +1,4 @@
-"""Reads the nodes' `ProviderProbe`s, to tell a node that is cut off from a provider's outage."""
+"""Tells from the nodes' test connections (*probes*) whether a node or a provider is at fault."""
 
 from __future__ import annotations
 

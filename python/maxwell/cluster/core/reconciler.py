@@ -5,7 +5,9 @@ heartbeat. Once the lease expires, peers mark the node as fenced and then take o
 fenced node must start a new epoch and reclaim each remaining job. Every write is a compare-and-set,
 so only one of two competing writers succeeds.
 
-The reconciler does no I/O, so the same code runs on real nodes and in the fault simulation.
+The reconciler does no I/O, so the same code runs on real nodes and in the fault simulation. Events
+mark jobs as `dirty` in the cache, and `reconcile` takes one step for each: `OwnedJobs` handles
+those that this node has claimed, and `_assign` finds a node for the others.
 """
 
 from __future__ import annotations
@@ -149,7 +151,6 @@ class Reconciler:
     # Store events.
 
     def on_node_update(self, row: NodeRow, revision: int, now_ms: int) -> None:
-        """Updates the cached status of a node after it changed in the cluster store."""
         before, had_lease = self.nodes.get(row.name), self.has_lease(now_ms)
         if not self.membership.update(row, revision):
             return
@@ -168,7 +169,6 @@ class Reconciler:
             self.watch.reread(self.unsettled)
 
     def on_announcement(self, row: NodeRow, revision: int, now_ms: int) -> None:
-        """Handles an announcement of the node row that has `revision`."""
         self.on_node_update(row, revision, now_ms)
         self._announcements.on_announced(row, now_ms)
 
@@ -222,7 +222,7 @@ class Reconciler:
         if self.membership.changes != self._membership_changes:
             self._membership_changes = self.membership.changes
             self.watch.on_membership_change(now_ms)
-            self._reviewed_ms = now_ms - REVIEW_MS
+            self._reviewed_ms = now_ms - REVIEW_MS  # Makes the review below due at once.
         if now_ms - self._reviewed_ms >= REVIEW_MS:
             self._reviewed_ms = now_ms
             cache.mark_due(*cache.unsettled.values())

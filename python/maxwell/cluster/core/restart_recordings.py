@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def for_restart(row: JobRow, *, is_continued: bool) -> JobRow:
-    """Returns a row whose attempt has ended, as `Job.for_restart` does for a job on one node."""
+    """Prepares a row's next attempt, which reuses the replies so far only if `is_continued`."""
     row = with_recording(row) if is_continued else replace(row, recordings=())
     return replace(row, usage=row.usage.without_borrowed())
 

@@ -48,7 +48,6 @@ def required_schema(row: JobRow) -> int:
 
 
 def encode_row(row: NodeRow | JobRow) -> bytes:
-    """Encodes a row for the cluster store."""
     data = _encode(row)
     if len(data) > ROW_BYTES_MAX - _OVERHEAD_BYTES and isinstance(row, JobRow) and row.ending:
         # The exit record repeats the command line, which can be half of the size limit.

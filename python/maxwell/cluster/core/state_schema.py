@@ -29,7 +29,6 @@ LEASE_MS: Final = 20_000
 MARGIN_MS: Final = 2_000
 """Delay between lease expiry and takeover, which allows for 10% clock drift."""
 HEARTBEAT_MS: Final = 4_000
-"""The heartbeat interval."""
 
 type NodeState = Literal["up", "draining", "fenced", "left"]
 type JobState = Literal["waiting", "reserved", "running", "ended"]
@@ -168,9 +167,9 @@ class RemoteAttempt(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     used: tuple[int, ...] = ()
     """The `Used.counters` of a bill that could not be delivered."""
     call_credits: int = 0
-    """The same for `Bill.call_credits`."""
+    """That bill's `Bill.call_credits`, the energy of its model calls."""
     call_counts: tuple[int, ...] = ()
-    """The same for `Bill.call_counts`."""
+    """That bill's `Bill.call_counts`."""
     is_accepted: bool = False
     """Whether the results in `used` include its judge's acceptance."""
 

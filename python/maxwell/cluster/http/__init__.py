@@ -1,1 +1,1 @@
-"""HTTP handlers that route each request to the node running the job."""
+"""Routes each HTTP request to the node that can serve it. `maxwell.cluster` defines the terms."""

@@ -210,6 +210,7 @@ class HomeNodes:
 
     @property
     def _are_settled(self) -> bool:
+        """Whether every healthy node that is up has its own ledger back."""
         member, reconciler = self._member, self._member.reconciler
         if not reconciler.has_lease(member.now_ms()):
             return member.is_connected
@@ -218,7 +219,7 @@ class HomeNodes:
 
     def _has_own_ledger(self, node: str) -> bool:
         if self._member.reconciler.nodes[node].schema_max < max(LEDGER_SCHEMAS):
-            return True  # A restricted ledger stays with its adopter.
+            return True  # Its release is too old to take back every ledger, so do not wait.
         if self._member.reconciler.holder_of(node) != node:
             return False
         if node == self._member.name:
@@ -260,7 +261,7 @@ class HomeNodes:
         await self._refresh_issuers()
         others = {node for node, (_, keys) in self._issuers.items() if key not in (None, *keys)}
         candidates, path = self._peers - others, f"{_GRANTS_PATH}/{grant_id}"
-        is_local = key in (None, issuer_key(), *ADOPTED_ISSUERS)
+        is_local = key in (None, issuer_key(), *ADOPTED_ISSUERS)  # It may be signed here.
         were_settled = self._are_settled
         found = await self.query(f"{path}?active=1", bool, candidates)
         is_active = any(found.values())

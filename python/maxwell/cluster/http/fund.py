@@ -173,7 +173,6 @@ def _with_spend_max(row: JobRow, limit_microusd: int) -> JobRow:
 
 
 def _with_top_up(row: JobRow, fence: int, top_up: TopUp) -> JobRow:
-    """Returns the job's row with `top_up` added to the remote attempt identified by `fence`."""
     attempts = tuple(
         replace(attempt, gifts=(*attempt.gifts, top_up))
         if attempt.fence == fence and not attempt.used and top_up not in attempt.gifts

@@ -2,6 +2,7 @@
 
 `ClusterHandlers` finds the node for an operator's request, and `LocalHandlers` answers it there. A
 cluster job has a row in the store. A *pinned* process has none, because it stays on its node.
+`REQUEST_GRANT` is set if the client is the holder of a grant, whose jobs are all pinned.
 """
 
 from __future__ import annotations
@@ -287,11 +288,9 @@ class LocalHandlers(Handlers):
         return json_response(self._for_client(result.processes[0]))
 
     async def pause(self, request: Request) -> Response:
-        """Pauses a local process."""
         return await self._set_paused(request, super().pause, is_paused=True)
 
     async def resume(self, request: Request) -> Response:
-        """Resumes a local process."""
         return await self._set_paused(request, super().resume, is_paused=False)
 
     async def _pause_or_resume(self, operation: messages.Pause | messages.Resume) -> api.Process:
@@ -448,7 +447,6 @@ class ClusterHandlers(LocalHandlers):
         return self._with_job_details(self._with_result_notes(process), self.name)
 
     async def process(self, request: Request) -> Response:
-        """Returns the status of a process on any node."""
         if response := await self._moved_key_status(request):
             return response
         row = await self._locator.remote_job(request)
@@ -588,7 +586,6 @@ class ClusterHandlers(LocalHandlers):
         return await self._locator.route_to_owner(request, super().tasks)
 
     async def kill(self, request: Request) -> Response:
-        """Kills a process on any node."""
         row = await self._locator.job(request)
         if row is None or (row.state == "ended" and row.node == self._member.name):
             return await self._locator.route_to_owner(request, super().kill, api.Kill)
@@ -615,7 +612,6 @@ class ClusterHandlers(LocalHandlers):
         return await self._locator.route_to_owner(request, super().fund)
 
     async def bid(self, request: Request) -> Response:
-        """Changes the bid of a process on any node."""
         row = await self._locator.remote_job(request)
         if row is None:
             return await self._locator.route_to_owner(request, super().bid)

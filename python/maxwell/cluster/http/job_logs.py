@@ -1,4 +1,9 @@
-"""Reads the logs of a cluster job's attempts from the nodes that ran or keep them."""
+"""Reads the logs of a cluster job's attempts from the nodes that ran or keep them.
+
+An `Attempt` is a node and a process ID. A VM that moves continues in a new attempt, so its log
+joins a *run* of attempts, which clients know by the first. `stream_logs` calls `earlier`, `current`
+and `read`, and then `advance` to wait for a restart.
+"""
 
 from __future__ import annotations
 

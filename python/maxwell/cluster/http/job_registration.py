@@ -1,4 +1,8 @@
-"""Registers jobs idempotently under unique names."""
+"""Registers jobs idempotently under unique names.
+
+A write that times out may still create the row later. A failed submission is therefore *withdrawn*,
+which ends such a row, and its reserved credits are kept until no write can refer to them.
+"""
 
 from __future__ import annotations
 

@@ -173,7 +173,6 @@ class JobLocator:
         return row.is_claimed and not self.is_up(row.node)
 
     async def local_process(self, name: str) -> api.Process | None:
-        """Looks up a local process by name."""
         with suppress(MaxwellError):
             lookup = messages.GetProcess(name, suggests=False)
             return (await self._engine.request(lookup, messages.ProcessList)).processes[0]

@@ -46,7 +46,6 @@ class JobKiller:
         self._kill_process = kill_process
 
     async def kill(self, row: JobRow, reason: str) -> Response:
-        """Kills a job on any node."""
         if row.state == "ended":
             raise exited_error(row.name)
         if row.state == "running" and row.node == self._member.name:

@@ -47,7 +47,6 @@ class NodeHandlers:
         ]
 
     async def nodes(self, _request: Request) -> Response:
-        """Lists the cluster's nodes, sorted by name."""
         current = await current_nodes(self._member)
         rows = self._member.reconciler.members if current is None else current
         return json_response(
@@ -55,7 +54,6 @@ class NodeHandlers:
         )
 
     async def membership(self, _request: Request) -> Response:
-        """Describes this node's contact with the cluster."""
         return json_response(membership_of(self._member))
 
     async def remove(self, request: Request) -> Response:
@@ -89,7 +87,6 @@ class NodeHandlers:
         return json_response(self._record(row))
 
     async def drain(self, request: Request) -> Response:
-        """Starts or cancels draining a node."""
         self._check_may_join()
         requested = await read_json_body(request, Drain)
         if request.path_params["name"] == self._member.name:
@@ -100,7 +97,6 @@ class NodeHandlers:
         return Response(response.body, media_type=JSON_TYPE)
 
     async def simulate_fan_failure(self, request: Request) -> Response:
-        """Simulates a fan failure on a node."""
         name = self._target_node(request)
         if name == self._member.name:
             self._member.thermal.fail_fan()
@@ -141,7 +137,6 @@ class NodeHandlers:
         return name
 
     async def drain_local(self, requested: Drain) -> Response:
-        """Starts or cancels draining this node."""
         deadline = ""
         if requested.deadline is not None:
             if not requested.on:

@@ -1,4 +1,4 @@
-"""Gives every node the records of who owns the objects that providers store.
+"""Tells every node who owns each object, such as a file, that a model provider stores.
 
 A gateway worker shares a new record with the node's group before its client sees the ID. In the
 background, each node also sends that group whatever has changed in its file, which carries records

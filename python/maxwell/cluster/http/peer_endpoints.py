@@ -132,7 +132,6 @@ class PeerHandlers:
         )
 
     async def size(self, request: Request) -> Response:
-        """Returns the size of a stored file in bytes."""
         digest, files = request.path_params["digest"], self._member.files
         size = await asyncio.to_thread(lambda: files.store_with(digest).find(digest))
         if size is None:
@@ -140,7 +139,6 @@ class PeerHandlers:
         return Response(str(size))
 
     async def file(self, request: Request) -> Response:
-        """Streams a stored file by digest."""
         digest, files = request.path_params["digest"], self._member.files
         path = await asyncio.to_thread(lambda: files.store_with(digest).link_as(digest, ""))
         return ClosingStreamingResponse(read_blocks(path), _FILE_TYPE, lambda: None)
@@ -151,11 +149,9 @@ class PeerHandlers:
         return Response(status_code=204)
 
     async def image_size(self, request: Request) -> Response:
-        """Returns the size of a VM image in bytes."""
         return Response(str((await local_image(request.path_params["digest"])).whole_bytes))
 
     async def image(self, request: Request) -> Response:
-        """Streams a VM image by digest."""
         image = await local_image(request.path_params["digest"])
         return ClosingStreamingResponse(image_blocks(image), _FILE_TYPE, lambda: None)
 
@@ -175,10 +171,8 @@ class PeerHandlers:
         return ClosingStreamingResponse(data, _FILE_TYPE, lambda: None)
 
     async def drain(self, request: Request) -> Response:
-        """Starts or cancels draining this node."""
         return await self._nodes.drain_local(await read_json_body(request, Drain))
 
     async def simulate_fan_failure(self, _request: Request) -> Response:
-        """Simulates a fan failure on this node."""
         self._member.thermal.fail_fan()
         return Response(status_code=204)

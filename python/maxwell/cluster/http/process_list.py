@@ -67,6 +67,7 @@ class ProcessLister:
             **dict(zip(peers, replies, strict=True)),
         }
         copies = [copy for listing in listings.values() for copy in listing.rows]
+        # Several nodes have each row. The newest revision wins, and then a copy that has started.
         rows = {row.name: row for _, row in sorted(copies, key=lambda c: (c[0], c[1].pid))}
         found = [
             self.with_job_details(without_token(process), node, rows.get(process.name))

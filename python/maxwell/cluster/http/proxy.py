@@ -105,9 +105,9 @@ class _BodyPipe:
     def __init__(self, *, is_encrypted: bool = False) -> None:
         self.is_encrypted: Final = is_encrypted
         self._chunks: asyncio.Queue[bytes] = asyncio.Queue(1)
-        self._has_end = False
-        self.is_closed = False
-        self.is_complete = False
+        self._has_end = False  # The writer has reached the end of the body.
+        self.is_closed = False  # One side has left, possibly before that end.
+        self.is_complete = False  # `stream` has passed on the whole body.
 
     async def write(self, chunk: bytes) -> None:
         await self._chunks.put(chunk)

@@ -2,7 +2,8 @@
 
 A *portable* submission needs nothing that only this node has, and gets a row in the cluster store.
 For a portable batch, the engine keeps that row as the template of its jobs. Any other submission is
-*pinned*: it runs here, and the cluster only reserves its name.
+*pinned*: it runs here, and the cluster only reserves its name. A *plain* VM, which has no
+`--carry`, is treated as if it had, unless that would change its behaviour.
 """
 
 from __future__ import annotations
@@ -261,7 +262,7 @@ class SubmissionRouter:
             self._check_peers_support(job.row)
             submission = replace(submission, carried=job.spec.carried)
             kept = _retry_submission(submission, job.parsed, job.row)
-            if job.row.encrypted_env:  # It is replicated.
+            if job.row.encrypted_env:  # The ledger, and with it `kept`, is copied to NATS.
                 kept = self._member.env.encrypt_json(kept)
             code = directory and directory.code
             return await self._submit_pinned(job.spec, job.row, kept=kept, code=code)
@@ -485,7 +486,7 @@ class SubmissionRouter:
         if process is None:
             return await self._submit_local(submission)
         config = (await to_submit_request(submission, self._uploads)).processes[0]
-        if config.index:
+        if config.index:  # `count` without `parallel` expands as in a fleet file.
             return await self._submit_local(submission, warnings)
         stem = config.name
         candidates = batch_names if config.is_template else self._names.candidates

@@ -24,7 +24,11 @@ UNMOVABLE_DIVISOR: Final = 10
 
 
 async def evict_jobs(member: MemberContext, state: Path) -> None:
-    """Stops the carried commands that fill the disk or that peers take over, until cancelled."""
+    """Stops carried commands while this node has a storage problem, until cancelled.
+
+    If peers already count the node as down, they restart its movable jobs, so it stops all of
+    those. Otherwise it stops the job that has written the most.
+    """
     reconciler = member.reconciler
     while True:
         await asyncio.sleep(INTERVAL_S)
@@ -54,7 +58,7 @@ async def evict_jobs(member: MemberContext, state: Path) -> None:
 def _largest_writer(member: MemberContext, state: Path, rows: list[JobRow]) -> JobRow | None:
     """Returns the job that has written the most, if the node would recover without its files."""
     disk = shutil.disk_usage(state)
-    found, most_bytes = None, 2 * reserve_bytes(disk.total)
+    found, most_bytes = None, 2 * reserve_bytes(disk.total)  # Smaller jobs are left alone.
     if disk.free >= most_bytes:
         return None  # The database is locked, or a job has just freed its space.
     for row in rows:

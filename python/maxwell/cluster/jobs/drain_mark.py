@@ -1,4 +1,4 @@
-"""Keeps a node drained across restarts, as a file. Without a deadline, it fits on a full disk."""
+"""Keeps a node drained across restarts, in a file that is empty or holds the drain's deadline."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ DRAIN_FILE: Final = "cluster.drained"
 
 
 def is_marked_drained(state: Path) -> bool:
-    """Returns whether the node with this state directory was left drained."""
     return (state / DRAIN_FILE).is_file()
 
 
@@ -25,7 +24,7 @@ def marked_deadline(state: Path) -> str:
 
 def mark_drained(state: Path, *, is_on: bool, deadline: str = "") -> None:
     """Durably sets or clears the mark, or raises `OSError`."""
-    if is_on:
+    if is_on:  # An empty file can be created even on a full disk.
         write_file(state / DRAIN_FILE, deadline.encode(), secret=True)
         sync_path(state / DRAIN_FILE)
     else:

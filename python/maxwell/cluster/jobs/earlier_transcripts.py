@@ -1,4 +1,9 @@
-"""Fetches the transcripts whose replies an attempt reuses, from whichever nodes keep them."""
+"""Fetches the transcripts whose replies an attempt reuses, from whichever nodes keep them.
+
+Reusing a reply saves paying for it again. A process leaves its transcript in its stored result or,
+if its node was lost, in a *partial* copy or an *early* save (`early_saves`). A source `is_borrowed`
+if another job paid for its calls.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +35,7 @@ TIMEOUT_S: Final = 30.0
 
 
 async def fetch_recordings(member: MemberContext, row: JobRow) -> tuple[Recording, ...]:
-    """Returns those of a row's `recordings` that can be had. They go with its directory."""
+    """Fetches the available `row.recordings`, to files that are deleted with its directory."""
     directory = member.directories.kept_logs(directory_name(row.name, row.fence))
     found = await asyncio.gather(*(_with_earlier(member, row.name, one) for one in row.recordings))
     copies = [

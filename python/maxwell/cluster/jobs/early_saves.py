@@ -41,10 +41,10 @@ class EarlySaves:
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
-        self._seen_ms: dict[int, int] = {}
-        self._saves: dict[int, asyncio.Task[None] | None] = {}
-        self._copies: dict[int, asyncio.Task[None]] = {}
-        self._lock = asyncio.Lock()  # The saves of exited jobs need the other threads.
+        self._seen_ms: dict[int, int] = {}  # When each judge was first seen running.
+        self._saves: dict[int, asyncio.Task[None] | None] = {}  # None until the save starts.
+        self._copies: dict[int, asyncio.Task[None]] = {}  # They copy the transcripts.
+        self._lock = asyncio.Lock()  # One save at a time leaves threads for exited jobs.
 
     def watch(self, process: Process, fence: int) -> None:
         self._saves[process.pid] = None
@@ -85,7 +85,7 @@ class EarlySaves:
             row = self._member.jobs.get(process.name)
             if row is None or (row.node, row.pid) != (self._member.name, process.pid):
                 return
-            if row.has_follow_ups and row.judged is None:
+            if row.has_follow_ups and row.judged is None:  # Its batch can repeat the judge alone.
                 with log_errors(f"saving the work of job {row.name}"):
                     await self._save(row, process)
 
@@ -106,7 +106,7 @@ class EarlySaves:
         result_id, nodes = await member.results.keep(early, lost, archive)
         if archive:
             await asyncio.to_thread(directories.delete_results, archive)
-        if len(nodes) < 2:
+        if len(nodes) < 2:  # A single copy would be lost with this node.
             return
         lost = replace(lost, result_id=result_id, balance_credits=0, power_mw=0)
         ending = abridge_ending(encode_exit_record(lost), BRIEF_BYTES_MAX)

@@ -41,14 +41,14 @@ FIRST_SLEEP_DELAYS_S: Final = (0.005, 0.005, 0.01, 0.02, 0.04, 0.04, 0.08, 0.16)
 
 
 class EngineMonitor:
-    """Polls the engine."""
+    """Polls the engine. A sleeping job frees its cores, so it also watches which jobs sleep."""
 
     def __init__(
         self, member: MemberContext, engine: EngineClient, host: MemberHost, config: ClusterConfig
     ) -> None:
         self._host = host
         self._member, self._engine, self._config = member, engine, config
-        self._asked_ms: int | None = None
+        self._asked_ms: int | None = None  # When the unanswered request was sent, if any.
         self._search_at_ms = 0
         self.silent_providers: tuple[str, ...] = ()
         """See `NodeInfo`."""

@@ -1,7 +1,8 @@
 """Transfers job files between nodes by SHA-256, and retains them while jobs need them.
 
-They are its uploads, and the archives of its directory: `row.sent` as submitted, and `row.folder`
-with its latest results. A pinned file does not expire. A batch makes its rows from a template.
+These are a job's uploads, and the archives of its directory: `row.sent` as submitted, and
+`row.folder` with its latest results. To *pin* a file is to protect it from expiry. `retain` pins
+the files of jobs and of batches' template rows, and keeps a replica of each on a peer.
 """
 
 from __future__ import annotations

@@ -42,5 +42,4 @@ class MemberHost:
         return available_memory_bytes()
 
     def runs_vms(self) -> bool:
-        """Returns whether the programs that VMs need are installed."""
         return has_vm_programs()

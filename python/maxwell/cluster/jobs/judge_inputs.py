@@ -62,13 +62,13 @@ class JudgeInputs:
 
     async def restore(self, directory: Path, workdir: str) -> KeptAttempt:
         """Changes a copy of the submitted directory, in whose `workdir` the judge will run."""
-        own = await self._find(self._judged.result_id)
+        own = await self._find(self._judged.result_id)  # The result of the attempt to judge.
         if own is None and self._judged.result_id != EMPTY_RESULT:
             raise WorkGoneError(_GONE)
         if own is not None and _has_lost_log(own):
             raise WorkGoneError(OUTPUT_GONE)
         changed = await self._changed_paths(own)
-        if own is None or own.result.row.sent != self._row.sent:
+        if own is None or own.result.row.sent != self._row.sent:  # It may have changed since.
             await self._undo(await self._paths_of_others(workdir) - changed, own, directory)
         if own is None:
             return self._judged.attempt

@@ -1,7 +1,8 @@
 """Keeps the files and logs of each attempt on two nodes.
 
 Each of the two remembers the other, and makes a new copy when that one goes down. This needs
-neither the job's row nor its home node, both of which a result outlives.
+neither the job's row nor its home node, both of which a result outlives. While an attempt runs, its
+transcript so far is kept in the same way, as a *partial* result.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ class KeptResults:
         self._waits: dict[str, tuple[str, str]] = {}
         """The exited jobs that cannot end yet, by name: their batch, and the reason."""
         self._checked: set[str] | None = None
-        """The IDs of the peers that were up when every result last had a second copy."""
+        """The peers that were up when every result last had a second copy; None forces a repair."""
         self._unrecorded: dict[ResultKey, str] = {}
         """The peers of recent copies. If a crash loses them, the results are copied again."""
         self._partial_turn = asyncio.Lock()

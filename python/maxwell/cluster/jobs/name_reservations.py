@@ -65,7 +65,6 @@ class PinnedProcesses:
         self._publish()
 
     def is_live(self, name: str) -> bool:
-        """Returns whether a live local process has this name."""
         return name in self.live_names
 
     def is_used(self, name: str) -> bool:

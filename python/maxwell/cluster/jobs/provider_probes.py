@@ -50,7 +50,7 @@ class ProviderProbes:
         self._host = host
         self._monitor = monitor
         self._suspicions: dict[Endpoint, _Suspicion] = {}
-        self._errors: dict[Endpoint, str] = {}
+        self._errors: dict[Endpoint, str] = {}  # Each one's latest probe; empty for a success.
         self._is_due = asyncio.Event()
 
     def suspect(self, endpoint: Endpoint, caller: str) -> None:
@@ -89,7 +89,7 @@ class ProviderProbes:
             self._publish()
 
     async def check_silent(self) -> None:
-        """Tells long replies from dropped packets, which fail no call for minutes."""
+        """Probes providers that have long been silent. Lost packets fail no call for minutes."""
         while True:
             await asyncio.sleep(until_tick_s(SILENT_INTERVAL_S))
             for endpoint in map(Endpoint, self._monitor.silent_providers):

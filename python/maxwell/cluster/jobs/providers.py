@@ -36,11 +36,11 @@ def required_providers(
     own = configured_providers(env)
     if any(_has_key(name, env) for name in own):
         return ()
-    if own:  # It only has their addresses.
+    if own:  # The job sets their addresses, but has no key for them.
         return tuple(name for name in own if name in submitter.providers)
     if submitter.providers or not needs_key:
         return submitter.providers
-    # It cannot start on a node without a provider.
+    # It needs some key, and its submitter has none, so ask for the smallest set that a node has.
     return min((node.providers for node in members if node.providers), key=len, default=())
 
 

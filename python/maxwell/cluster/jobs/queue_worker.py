@@ -1,4 +1,9 @@
-"""Pulls jobs from the work queue while this node has room for them."""
+"""Pulls jobs from the work queue while this node has room for them.
+
+A node that suits the next job best *waits* at the queue, and the others *poll* it. After returning
+a message for a peer to take, a node *yields*: it pauses, so that it does not pull the same one
+again.
+"""
 
 from __future__ import annotations
 

@@ -84,8 +84,8 @@ class RemoteBilling:
         """The conditions passed to `release_when`, by share."""
         self._long_running: set[str] = set()
         """The IDs of the jobs that were already running at the previous poll."""
-        self._short_until_ms: dict[str, int] = {}
-        self._starting: set[str] = set()
+        self._short_until_ms: dict[str, int] = {}  # By account; see `SHORT_ACCOUNT_MS`.
+        self._starting: set[str] = set()  # The IDs of the jobs that are inside `funding`.
         self._urgent: set[str] = set()
         """The names of the jobs that cannot wait for the next poll."""
         self._due = member.reconciler.due_jobs()
@@ -129,7 +129,6 @@ class RemoteBilling:
         return [item for item in accounts if item.name in names]
 
     async def has_daily_limit(self, account: str) -> bool:
-        """Returns whether an account on this node has a daily limit."""
         return any(
             item.name == account and item.daily_spend_max_microusd is not None
             for item in await self._accounts()
@@ -152,7 +151,6 @@ class RemoteBilling:
         return await self._engine.request(request, Shares)
 
     async def release(self, share: str) -> None:
-        """Refunds an unused share."""
         await self.shares.release([share])
 
     def release_when(self, share: str, is_unused: Callable[[], Awaitable[bool]]) -> None:
@@ -270,7 +268,6 @@ class RemoteBilling:
                 await self.poll()
 
     async def poll(self) -> None:
-        """Runs one pass of the billing loop."""
         homes = self.homes
         due = self._due.take()
         self.shares.keep_only(homes)

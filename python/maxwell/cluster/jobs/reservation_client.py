@@ -45,7 +45,7 @@ class ReservationClient:
         self.starting_credits: Counter[str] = Counter()
         self._ranges: dict[str, tuple[JobRow, list[str]]] = {}
         """Each batch's template and the shares that it has reserved ahead, by template ID."""
-        self._issued_ms: dict[str, int] = {}
+        self._issued_ms: dict[str, int] = {}  # When each recent share was handed out.
         self._sweeps: dict[str, tuple[int, set[str]]] = {}
         """The time of each home's last sweep, and the unused shares that it found."""
 
@@ -141,7 +141,7 @@ class ReservationClient:
         ranges = [shares for template, shares in self._ranges.values() if template.home == home]
         ahead = {share for shares in ranges for share in shares}
         listing = await self._engine.request(ListShares(self._engine_name(home)), Shares)
-        revoked = ahead - listing.credits.keys()
+        revoked = ahead - listing.credits.keys()  # The engine no longer has these.
         for shares in ranges:
             shares[:] = (share for share in shares if share not in revoked)
         used = self._shares_in_rows(home)

@@ -53,6 +53,7 @@ CREATE INDEX IF NOT EXISTS by_peer ON results (peer);
 class ResultStore(UploadStore):
     """Keeps each result for `RESULT_DAYS`, and never deletes one for space. Methods block.
 
+    A *partial* result is a running attempt's transcript so far, which its successor replaces.
     A result's `peer` is the `NodeRow.id` of another node that has it, or empty. A method that
     cannot use the disk raises `InsufficientStorage`.
     """
@@ -132,7 +133,7 @@ class ResultStore(UploadStore):
             if result.is_partial:
                 is_older = earlier and covered_bytes(result.logs) < covered_bytes(earlier.logs)
                 if is_older or self.latest(name, job, fence, 0, ""):
-                    return  # It was overtaken on its way.
+                    return  # A longer copy or the final result has arrived first.
             self._insert(result, peer)
             if earlier is not None:
                 self._discard(earlier, result)

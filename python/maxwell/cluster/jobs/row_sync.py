@@ -60,7 +60,6 @@ class RowSync:
         """The errors that have been logged about rows above the server's payload limit."""
 
     def connect(self, client: Client) -> ClusterStore:
-        """Creates the store."""
         reconciler, now_ms = self._reconciler, self._member.now_ms
 
         def on_node(
@@ -97,6 +96,7 @@ class RowSync:
         return store
 
     def _watched_keys(self) -> Sequence[str]:
+        """Returns the keys of all announcements, and of the heartbeats that this node follows."""
         ring = self._reconciler.membership.ring
         names = ["*"] if len(ring.up) <= GROUP_SIZE + 1 else [self._member.name, *ring.watched]
         return ["member.*", *(key_of("node", name) for name in names)]
@@ -221,7 +221,7 @@ class RowSync:
                 found = await self.store.read_job(name)
         if found is None:
             return False
-        if found[1]:
+        if found[1]:  # Its revision, which is 0 if the key does not exist.
             handle(name, *found, self._member.now_ms())
         else:
             self._reconciler.watch.on_missing(name, known, self._member.now_ms())
@@ -295,7 +295,7 @@ class RowSync:
         revision = None
         try:
             revision = await self.store.write(action)
-            self._is_full &= revision is None
+            self._is_full &= revision is None  # A successful write ends that condition.
         except NodeError as error:
             if error.code == "MX1006":
                 self._log_oversized(error)

@@ -47,7 +47,7 @@ class ThermalMigration:
         self._controller: ThermalController | None = None
         self._power_mw = 0
         self._job_power_mw: dict[str, int] = {}
-        self._hosted: dict[int, str] = {}
+        self._hosted: dict[int, str] = {}  # The running jobs' names, by `thermal_job_id`.
 
     async def run(self, shared: bytes) -> None:
         """Runs the thermal control loop until shutdown. `shared` is the cluster-wide key."""

@@ -51,7 +51,7 @@ def enable_overlays(root: Path, boot_id: str) -> bool:
 
 
 class TreePool:
-    """Holds trees below `root`. Its methods block, and may run in several threads."""
+    """Holds trees below `root`, and their last times of use. Methods block, in any thread."""
 
     def __init__(self, root: Path, clock: Clock, *, may_mount: bool) -> None:
         self._root, self._directory, self._clock = root, root / "spare", clock
@@ -66,7 +66,7 @@ class TreePool:
         remove_tree(self._directory)
 
     def mount(self, source: Path, path: Path) -> bool:
-        """Like `take`, but with an overlay. Returns False if this node cannot mount one."""
+        """Shows an archive's contents at `path` as an overlay; returns False if it cannot."""
         with self._filling:
             if not self._may_mount:
                 return False
@@ -98,7 +98,7 @@ class TreePool:
             self.in_use[path] = tree
 
     def release(self, path: Path) -> None:
-        """Moves a directory to the pool, if it was scanned after its job had exited."""
+        """Makes a directory a spare, if a scan after its job's exit has found what to reset."""
         Overlay(path).dissolve()
         if (tree := self.in_use.pop(path, None)) and tree.changed is not None:
             with suppress(OSError):

@@ -1,4 +1,15 @@
-"""Working directories of VMs and `--carry` jobs: packing, unpacking and writing results back."""
+"""Working directories of VMs and `--carry` jobs: packing, unpacking and writing results back.
+
+1. `pack` archives the submitted directory. Later steps call that archive the `baseline`.
+2. `unpack` makes an attempt's directory on the node that runs it.
+3. `save` archives what the attempt has changed there.
+4. `write_back` applies those changes to the submitted directory, on the node that has that.
+
+An attempt's directory is *plain* if it was extracted afresh. A batch with a large archive avoids
+that cost through the pool (`trees`): it gets an *overlay* mount of a shared tree, or else a
+*reusable* tree that is reset between jobs. Both know what has changed, so `save` skips the rest.
+Results that cannot be saved or written back are *retained* in `undelivered`, for the operator.
+"""
 
 from __future__ import annotations
 
@@ -98,7 +109,6 @@ def undelivered_path(digest: str) -> Path:
 
 
 def directory_name(name: str, fence: int) -> str:
-    """Returns the working directory name for one run of a job."""
     return f"{name}.{fence}"
 
 
@@ -112,13 +122,13 @@ def _is_new_library_bytecode(entry: TreeEntry, carried: Mapping[str, tarfile.Tar
 
 
 def _claim_for_results(claims: ExitStack, root: Path, directory: TaskDirectory | None) -> None:
-    """Without `{attempt}`, the write-back's own rules deal with whatever is in the way."""
+    """Reserves a task's directory for this run, so that results of two runs are not mixed."""
     if directory is None:
         return
     try:
         claims.callback(claim(root, directory).release)
     except ConfigError:
-        if directory.is_per_attempt:
+        if directory.is_per_attempt:  # Otherwise, the write-back's rules handle what is in the way.
             raise
 
 
@@ -225,11 +235,11 @@ class JobDirectories:
             self._root.mkdir(mode=0o700, exist_ok=True)
             directory.mkdir(mode=0o700)
             if reuses and digest == baseline and source.stat().st_size >= LARGE_BYTES:
-                if is_vm or not self.trees.mount(source, directory):
-                    self.trees.take(source, directory)
+                if is_vm or not self.trees.mount(source, directory):  # Prefer an overlay.
+                    self.trees.take(source, directory)  # A reusable tree.
             elif digest == baseline or (deleted := deleted_paths(source)) is None:
-                extract_all(source, directory)
-            else:
+                extract_all(source, directory)  # The archive has a whole directory.
+            else:  # It has only an earlier attempt's changes.
                 extract_merged(self._uploads.link_as(baseline, ""), source, deleted, directory)
         except (OSError, tarfile.TarError) as error:
             self.remove(name)
@@ -266,7 +276,7 @@ class JobDirectories:
         with suppress(ConfigError, OSError, tarfile.TarError):  # A whole archive also serves.
             self._uploads.discard_if_corrupt(baseline)
             members = members_of(self._uploads.link_as(baseline, ""))
-            if not is_in_use and (tree := self.trees.in_use.get(directory)):
+            if not is_in_use and (tree := self.trees.in_use.get(directory)):  # A reusable tree.
                 untouched = members.keys() - tree.scan()
             elif overlay.exists():
                 untouched = members.keys() - overlay.scan(members)
@@ -285,7 +295,7 @@ class JobDirectories:
         return PackedDirectory(digest or baseline, report.take() + warnings, error)
 
     def discard(self, name: str) -> None:
-        """Lets the pool reuse the directory of an exited job whose changes are not saved."""
+        """Scans an exited job's directory instead of saving it, so that the pool can reset it."""
         if tree := self.trees.in_use.get(self._root / name):
             with suppress(OSError):
                 tree.scan()
@@ -351,7 +361,7 @@ class JobDirectories:
             patterns: the exclusion patterns with which the directory was archived.
             is_confined: protects git's settings and ignore files, as for a VM.
             is_task: makes a conflict an error, and replaces the files of its earlier attempts.
-            task_directory: is claimed while the files are written.
+            task_directory: is locked, so that no other run renames it while files are written.
             store: has the archive of changes, if the node's own store had no room.
 
         Raises:

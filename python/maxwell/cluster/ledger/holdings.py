@@ -80,7 +80,7 @@ class Holdings:
     def is_current(self, home: str, head: Head) -> bool:
         """Returns whether the engine's ledger has everything that the replica has."""
         ours = self.held[home]
-        if not head.revision:
+        if not head.revision:  # No replica exists.
             return True
         if ours.is_restored or ours.lineage != head.lineage:
             return False
@@ -102,7 +102,7 @@ class Holdings:
         await self.flush({home: head})
 
     async def claim(self, home: str, head: Head, *, is_removed: bool = False) -> None:
-        """Fences a ledger's holder and imports the ledger. The holder must be down."""
+        """Imports a ledger whose holder is down, after a write of the head that locks it out."""
         key = self.key_of(home)
         bases = head.bases | {head.term: head.version} if head.is_home else head.bases
         rows = await self.store.read(key, head.version)
@@ -110,7 +110,7 @@ class Holdings:
         base: Rows | None = None  # The version from which a three-way merge starts, if any.
         if not ours.is_restored:
             if ours.lineage != head.lineage:
-                base = {}
+                base = {}  # The two ledgers are unrelated, so they have no rows in common.
             elif ours.term in bases and bases[ours.term].sequence <= ours.sequence:
                 base = await self.store.read(key, bases[ours.term])
         # An earlier try in this epoch may have claimed the head already, without the import.
@@ -141,7 +141,7 @@ class Holdings:
         log(f"returned the accounts of node {home}")
 
     async def give_up_own(self) -> None:
-        """Lets a peer claim this node's ledger. The engine keeps it, limited to its shares."""
+        """Lets a peer claim this node's ledger. The engine may spend only a fixed part."""
         await self.flush()
         head = self.heads.pop(OWN)
         await self.request(rpc.ConfirmLedgers(list(self.heads), self.epoch))

@@ -68,9 +68,9 @@ class LedgerReplicator:
         self._progress = asyncio.Event()
         self._requested = self._flushed = 0
         """The number of the latest request for a flush, and of the latest that was met."""
-        self._is_changed = False
+        self._is_changed = False  # Whether the engine may have changes that NATS lacks.
         self._rebalance_at_s = 0.0
-        self._final: Ledgers | None = None
+        self._final: Ledgers | None = None  # The last export of an engine that has stopped.
         self._failure = ""
         """The error of the latest attempt to replicate, if it failed."""
         self._storage_error: MaxwellError | None = None
@@ -178,7 +178,7 @@ class LedgerReplicator:
         if holdings.heads and (self._is_changed or self._flushed < self._requested):
             requested, self._is_changed = self._requested, False
             await holdings.flush()
-            if self._is_verified:
+            if self._is_verified:  # Otherwise, the flush has left out some ledger.
                 self._flushed = requested
         if self._clock.monotonic_s() >= self._rebalance_at_s:
             self._rebalance_at_s = self._clock.monotonic_s() + INTERVAL_S / 2
@@ -197,6 +197,7 @@ class LedgerReplicator:
             self._is_away = is_away
 
     def _advertise(self) -> None:
+        """Publishes the adopted homes in this node's heartbeat, each once it has been verified."""
         reconciler, holdings = self._reconciler, self._holdings
         known = {*reconciler.metrics.adopted, *holdings.heads}
         adopted = tuple(sorted(home for home in holdings.held if home != OWN and home in known))

@@ -38,9 +38,9 @@ TAIL_BYTES_MAX: Final = 4 << 10
 CHANGE_CHUNKS: Final = 64
 """A new snapshot is due after this many chunks of changes for each chunk of the snapshot."""
 _PREFIXES: Final = {SCHEMA_MIN: "", SCORES_SCHEMA: "schema10-"}
-"""Precedes the generation in the stored head of a ledger that needs the schema.
+"""Keeps a node of an older release from adopting a ledger whose batch options it would drop.
 
-A node without that schema reads a ledger before it claims it, and finds no chunks under the prefix.
+The prefix precedes the generation in the stored head. Such a node then finds no chunks to read.
 Stored heads can also have the prefixes of earlier schemas, all of which end with a hyphen.
 """
 LEDGER_SCHEMAS: Final = tuple(_PREFIXES)
@@ -59,13 +59,13 @@ class Version(msgspec.Struct, frozen=True):
     generation: str = ""
     """A random part of the chunks' keys, so that two writers never share a key."""
     count: int = 0
-    snapshot_count: int = 0
+    snapshot_count: int = 0  # How many of the chunks hold the snapshot.
     tail: Rows = {}
     sequence: int = 0
-    """See `Holding.sequence`."""
-    writer: str = ""
+    """The number of the latest export from the engine that this version includes."""
+    writer: str = ""  # The node that stored this version.
     scoring: tuple[str, ...] = ()
-    """The keys of the rows that need `SCORES_SCHEMA`."""
+    """The keys of the batches that need `SCORES_SCHEMA`, and so restrict who may hold it."""
 
     @property
     def schema(self) -> int:
@@ -86,13 +86,13 @@ class Version(msgspec.Struct, frozen=True):
 class Head(msgspec.Struct, frozen=True):
     """Names a ledger's holder and its current version. See also `Holding`."""
 
-    lineage: str = ""
-    term: int = 0
+    lineage: str = ""  # A random ID, which distinguishes unrelated ledgers with the same name.
+    term: int = 0  # Incremented whenever a node claims the ledger.
     holder: str = ""
     """Empty once an adopter has released the ledger."""
     epoch: int = 0
     """The holder's lease generation."""
-    is_home: bool = False
+    is_home: bool = False  # Whether the holder is the home, and not an adopter.
     version: Version = Version()
     bases: dict[int, Version] = {}
     """The version at the end of each of the home's terms, until the home has merged."""

@@ -41,8 +41,8 @@ class Takeover:
         self._clock = clock
         self._reconciler = reconciler
         self._holdings = holdings
-        self._absent_since_s: dict[str, tuple[int, float]] = {}
-        self._next_check_s: dict[str, float] = {}
+        self._absent_since_s: dict[str, tuple[int, float]] = {}  # See `_absent_s`.
+        self._next_check_s: dict[str, float] = {}  # By home; see `RECHECK_S`.
 
     async def verify(self) -> None:
         """Compares each ledger in the engine with its head, unless that was done in this epoch.
@@ -136,7 +136,7 @@ class Takeover:
         node = self._reconciler.nodes.get(head.holder)
         if node is None:
             return self._absent_s(head) >= RESTART_S
-        if node.is_up or node.epoch < head.epoch:
+        if node.is_up or node.epoch < head.epoch:  # A lower epoch means that its row is outdated.
             return False
         return node.state == "fenced" or node.is_removed or self._absent_s(head) >= grace_s
 

@@ -1,4 +1,4 @@
-"""NATS and JetStream connectivity.
+"""Connects nodes through NATS, and stores their rows in JetStream, its persistent streams.
 
-A host that is repeated in `maxwell cluster init` gets further names and ports.
+A *bundle* is the directory of credentials that `maxwell cluster init` writes for one machine.
 """

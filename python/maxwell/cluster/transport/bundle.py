@@ -90,7 +90,7 @@ def load_bundle(directory: str) -> Bundle:
         readable = [name for name in files if (path / name).stat().st_mode & 0o004]
     except (OSError, ValueError, msgspec.DecodeError) as error:
         raise ConfigError(f"--join: invalid bundle {path}: {error}", hint=_HINT) from error
-    if readable and path.stat().st_mode & 0o001:
+    if readable and path.stat().st_mode & 0o001:  # Other users may also enter the directory.
         raise ConfigError(
             f"--join: every user can read {path / readable[0]}", hint=f"run `chmod 700 {path}`"
         )

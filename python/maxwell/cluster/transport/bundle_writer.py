@@ -70,7 +70,10 @@ def write_bundles(directory: Path, hosts: Sequence[str]) -> Inventory:
 
 
 def place_machines(known: Sequence[Machine], hosts: Sequence[str]) -> list[Machine]:
-    """Returns `known` with each `[NAME=]HOST[:PORT]` added or moved, or raises `ConfigError`."""
+    """Returns `known` with each `[NAME=]HOST[:PORT]` added or moved, or raises `ConfigError`.
+
+    A repeated host gets further names and ports. Each machine uses its port and the next one.
+    """
     machines, given = {machine.name: machine for machine in known}, set[str]()
     for name, host, port in map(_parse_host, hosts):
         here = [m for m in machines.values() if m.host == host]

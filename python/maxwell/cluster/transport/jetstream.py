@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 BUCKET: Final = "maxwell"
 STREAM: Final = f"KV_{BUCKET}"
 SUBJECTS: Final = f"$KV.{BUCKET}."
-KEY: Final = "heat.key"
+KEY: Final = "heat.key"  # Holds the secret of thermal gossip, which all nodes share.
 KEY_BYTES: Final = 32
 REQUEST_TIMEOUT_S: Final = 5.0
 REPLICAS: Final = 3
@@ -110,13 +110,13 @@ class ClusterStore:
         """When recent heartbeats were sent, and their revisions."""
         self._last_job_writes: dict[int, tuple[JobRow, int]] = {}
         """The last job row written on each connection that is yet to be checked, by its number."""
-        self._reads_leader = False
+        self._reads_leader = False  # Whether reads avoid the replicas, which can lag behind.
         self._on_expired = on_expired
         self._allows_ttl = False
         self._client, self._clock = client, clock
         self._js = client.jetstream(timeout=REQUEST_TIMEOUT_S)
         self._on_node, self._on_job, self._on_rollback = on_node, on_job, on_rollback
-        self._immutable: dict[str, bytes] = {}
+        self._immutable: dict[str, bytes] = {}  # Values to write again after a rollback.
         self._on_synced = on_synced
         self._message_count = 0
         self.last_revision = 0
@@ -216,7 +216,7 @@ class ClusterStore:
                 self.on_lost_writes()
             elif kind == "node":
                 self._on_node_conflict()
-            elif stored == "0":
+            elif stored == "0":  # The key does not exist.
                 with suppress(TimeoutError, NatsError):
                     # A rollback also removes keys, but those rows must be restored.
                     seen = self.last_revision
@@ -375,7 +375,6 @@ class ClusterStore:
                 await asyncio.sleep(1)
 
     async def _on_message(self, message: Any) -> None:  # noqa: ANN401 - untyped NATS message
-        """Handles an update that the watch has received."""
         self._message_count += 1
         metadata = message.metadata
         self.last_revision = max(self.last_revision, metadata.sequence.stream)
@@ -385,7 +384,7 @@ class ClusterStore:
 
     async def _monitor_watch(self) -> None:
         """Returns once the subscription to row updates has stalled, is outdated or is closed."""
-        is_behind = False
+        is_behind = False  # The watch has stalled if it is behind at two checks in a row.
         while not self._is_closed:
             await self._check_last_job_writes()
             messages = self._message_count

@@ -126,7 +126,6 @@ class LocalServer:
 
     @property
     def url(self) -> str:
-        """The client connection URL."""
         return f"nats://127.0.0.1:{self._port}"
 
     @property

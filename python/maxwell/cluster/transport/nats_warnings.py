@@ -121,6 +121,7 @@ class NatsWarnings:
     def _lagging(self, groups: list[ClusterInfo]) -> Iterator[str]:
         """Names the servers that could not stand in for another in each of these Raft groups."""
         for name in (server.name for server in self._servers):
+            # A server must first catch up fully, and may then lag. `active` is its silence in ns.
             lag_max = _LAG_MAX if self._is_caught_up.get(name) else 0
             healthy = sum(group.leader == name for group in groups) + sum(
                 0 < (peer.active or 0) < _SILENCE_NS and (peer.current or (peer.lag or 0) < lag_max)

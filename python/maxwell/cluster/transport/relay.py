@@ -116,7 +116,6 @@ class Relay:
 
     @property
     def is_connected(self) -> bool:
-        """Whether this node is connected to a NATS server."""
         return self.client is not None and self.client.is_connected
 
     async def notify(self, node: str, data: bytes) -> None:
@@ -294,7 +293,11 @@ def _unresponsive_error(node: str) -> NodeError:
 
 
 class _Responder:
-    """Adapts one relayed request to ASGI."""
+    """Adapts one relayed request to ASGI.
+
+    The application's `_send` appends to `_content`, and waits for `_writable` while that is large.
+    `respond` sends its start as the reply, and `_stream_body` the rest, ending with an empty chunk.
+    """
 
     def __init__(
         self, client: Client, app: ASGIApp, message: Message, request: RelayRequest
@@ -309,12 +312,11 @@ class _Responder:
         self._has_content = asyncio.Event()
         self._writable = asyncio.Event()
         self._writable.set()
-        self._is_done = self._is_broken = False
+        self._is_done = self._is_broken = False  # Broken: it failed after sending its status.
         self._disconnected = asyncio.Event()
         self._body_consumed = False
 
     async def respond(self) -> None:
-        """Runs the application and sends its response."""
         request = self._request
         scope: MutableMapping[str, Any] = {
             "type": "http",

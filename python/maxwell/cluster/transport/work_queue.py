@@ -80,7 +80,7 @@ class WorkQueue:
 
     async def publish(self, job: Enqueue) -> None:
         """Adds a message for one revision of a job's row, unless the queue still has it."""
-        headers = {"Nats-Expected-Last-Subject-Sequence": "0"}
+        headers = {"Nats-Expected-Last-Subject-Sequence": "0"}  # Fails if the subject exists.
         if self._client.is_connected:
             with suppress(TimeoutError, NatsError):  # The reconciler repeats it.
                 await self._js.publish(

@@ -1,1 +1,1 @@
-"""Drives portable batches: runs the tasks that their node hands out, and reports the exits."""
+"""Drives portable batches, whose engine hands out task indexes that become rows of jobs here."""

@@ -1,4 +1,9 @@
-"""Applies the rules of `batch.directories` to a batch whose jobs run in copies."""
+"""Applies the rules of `batch.directories` to a batch whose jobs run in copies.
+
+With placeholders in `--workdir`, each task has a directory below the submitted one. These are
+*exclusive* if there is one for each attempt or the batch has a judge, and then hold no other run's
+files.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +50,7 @@ async def earlier_attempts(
 
 
 async def _stored_template(name: str, locator: JobLocator) -> TaskTemplate | None:
-    """The node that has a batch's directory may not be the one that holds the batch."""
+    """Reads a batch's task columns from its status, because a peer may hold the batch."""
     status = await locator.peer_process(name) or await locator.local_process(name)
     if status is None or not (batch := status.batch):
         return None

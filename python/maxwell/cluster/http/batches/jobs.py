@@ -1,4 +1,4 @@
-"""The submitter's view of a batch, and the rows of its jobs."""
+"""The submitter's view of a batch, and the rows that it makes from the batch's template row."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ class PortableBatch:
 
 
 def retry_input(template: JobRow, earlier: JobRow | None) -> JobRow:
-    """Returns `BatchRecord.carried`, given that of the batch's previous run.
+    """Returns the row that keeps a batch's directory for a retry, given its previous run's.
 
     Its `files` keep the directories of the first and the previous run, for `JudgeInputs`.
     """
@@ -118,7 +118,7 @@ def retry_input(template: JobRow, earlier: JobRow | None) -> JobRow:
 
 
 def for_judge(row: JobRow, result: TaskResult, holder: str) -> JobRow:
-    """Makes a task's job run only the judge of its `judged_next`."""
+    """Makes a task's job run only the judge, on the work of the earlier attempt `judged_next`."""
     attempt = result.judged_next
     assert attempt is not None, "BUG: there is nothing to judge"
     assert row.folder, "BUG: only a command has a judge, and it is portable only with --carry"
@@ -137,8 +137,8 @@ class BatchJob:
     """One index of a batch. Every node derives the same name and ID for it.
 
     Attributes:
-        attempt: its `Batch.job_number`.
-        recordings: see `JobRow.recordings`.
+        attempt: distinguishes the successive jobs of one index; see `Batch.job_number`.
+        recordings: the earlier processes whose model replies it reuses.
         may_exist: whether an earlier try, process or holder may have created its row.
         is_stored: whether its row has been seen, so that it must not be created again.
         is_funded: whether it may hold credits.
@@ -165,7 +165,7 @@ class BatchJob:
         self.may_exist = self.is_funded = may_exist
         self.is_stored = False
         self.task: asyncio.Task[None] | None = None
-        self.kill_at_ms = 0
+        self.kill_at_ms = 0  # The earliest time for the next kill request.
 
     def row(self, template: JobRow, share: str, clock: Clock) -> JobRow:
         """Returns the job's first row, without the settings of the whole batch."""

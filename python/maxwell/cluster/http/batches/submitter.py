@@ -96,18 +96,18 @@ class BatchSubmitter:
         self._killer = killer
         self._homes: set[str] = set()
         """The homes whose batches are loaded; empty if the last sync failed."""
-        self._batches: dict[int, PortableBatch] = {}
-        self._jobs: dict[str, BatchJob] = {}
-        self._exits: dict[BatchJob, BatchJobExit] = {}
+        self._batches: dict[int, PortableBatch] = {}  # By the engine's number for each.
+        self._jobs: dict[str, BatchJob] = {}  # By job ID.
+        self._exits: dict[BatchJob, BatchJobExit] = {}  # Those that the engine has yet to count.
         self._corrections = BatchCorrections(member, locator.is_up)
         self._window = BatchWindow(member.reconciler.capacity.pacing)
         self._due = member.reconciler.due_jobs()
-        self._epoch = 0
-        self._polled_ms = 0
-        self._sync_at_s = 0.0
-        self._syncs = 0
-        self._underfunded = 0
-        self._needs_sync = self._is_admitting = False
+        self._epoch = 0  # This node's lease epoch in the latest `_step`.
+        self._polled_ms = 0  # When `_poll` last ran; 0 makes it due.
+        self._sync_at_s = 0.0  # When batches with nothing to start next need a sync.
+        self._syncs = 0  # Counts the completed exchanges with the engine.
+        self._underfunded = 0  # How many batches wait for funds, which slows their retries.
+        self._needs_sync = self._is_admitting = False  # The latter: a new batch is compiling.
         self._wakeup = asyncio.Event()
         member.job_listeners.append(self._on_row)
         member.retained_ids = self

@@ -20,7 +20,7 @@ WINDOW_MIN: Final = 16
 WINDOW_MAX: Final = 512
 """Bounds of the window, which has two rows for each core in the cluster."""
 PACED_ROWS_PER_NODE: Final = 2
-"""A paced batch's rows may wait for long, and each is published again and again meanwhile."""
+"""The limit for a batch that waits for its model provider, since waiting rows are republished."""
 
 
 class BatchWindow:
@@ -28,7 +28,7 @@ class BatchWindow:
 
     def __init__(self, pacing: BatchPacing) -> None:
         self._pacing = pacing
-        self._total = self._each = WINDOW_MIN
+        self._total = self._each = WINDOW_MIN  # The window in rows, and each batch's part of it.
         self._nodes = 1
         self._next: defaultdict[Hashable, dict[PortableBatch, None]] = defaultdict(dict)
         """The batches that have room for rows, in order of their turns, by requirements."""

@@ -94,7 +94,7 @@ class KeyBills:
             for part in found:
                 if not _is_copy(part):
                     parts[part.name, part.account].append(replace(part, node=node))
-                elif part.node and part.node not in by_node:
+                elif part.node and part.node not in by_node:  # Its own node has not answered.
                     copies.append(part)
         for copy in copies:
             known = parts[copy.name, copy.account]

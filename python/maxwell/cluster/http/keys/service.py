@@ -63,7 +63,7 @@ class ClusterKeys:
         self._attached = asyncio.Event()
         self._has_forwarded = False
         self._is_stopping = False
-        self._open_replies: frozenset[str] | None = None
+        self._open_replies: frozenset[str] | None = None  # As last told to the engine.
         self.peer_routes: Final = [
             Route(_ISSUE_PATH, self._serve_issue, methods=["POST"]),
             Route(_CALL_PATH, self._serve_call, methods=["POST"]),
@@ -130,7 +130,7 @@ class ClusterKeys:
         """
         member = self._member
         began_s = member.clock.monotonic_s()
-        is_refusal_final = False
+        is_refusal_final = False  # A refusal counts only if it recurs once no grant is moving.
         while True:
             node = ""
             try:

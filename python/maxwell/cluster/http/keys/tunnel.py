@@ -133,10 +133,10 @@ class _Exit:
 
     def __init__(self, link: GatewayLink, peer: _Peer) -> None:
         self.peer: Final = peer
-        self.written = 0
+        self.written = 0  # The number of the last part passed to the gateway.
         self._link = link
-        self._read = 0
-        self._last_read = b""
+        self._read = 0  # The number of the last part taken from the gateway.
+        self._last_read = b""  # That part, in case the peer asks for it again.
         self._is_closed = False
         self._readable = asyncio.Event()
         self._writing, self._reading = asyncio.Lock(), asyncio.Lock()

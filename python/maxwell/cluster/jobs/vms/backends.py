@@ -1,4 +1,4 @@
-"""Selects the monitor for a job, and checks that it can restore a peer's checkpoint."""
+"""Selects a VM job's monitor, such as QEMU, and checks that it can restore a peer's checkpoint."""
 
 from __future__ import annotations
 

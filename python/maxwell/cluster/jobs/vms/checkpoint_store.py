@@ -52,7 +52,6 @@ def id_prefix(job_id: str, fence: int) -> str:
 
 
 def new_id(job_id: str, fence: int) -> str:
-    """Returns a unique ID for a checkpoint of an attempt."""
     return id_prefix(job_id, fence) + secrets.token_hex(8)
 
 

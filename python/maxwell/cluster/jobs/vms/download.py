@@ -29,7 +29,6 @@ BYTES_PER_S_MIN: Final = 2 << 20
 
 
 def transfer_timeout_s(size_bytes: int) -> float:
-    """Returns the time allowed for a transfer."""
     return BASE_TIMEOUT_S + size_bytes / BYTES_PER_S_MIN
 
 

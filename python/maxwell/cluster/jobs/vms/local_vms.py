@@ -1,4 +1,4 @@
-"""Adds moves and checkpoints to the lifecycle of the VM jobs on this node.
+"""Moves and resumes this node's VM jobs. A *checkpoint* is a suspended VM's state on disk.
 
 In a move, `VmSender` has the engine suspend the VM, whose state is then `held`, and adds the
 checkpoint to `store` only once the target has it. `_check` ends a held VM whose checkpoint is in
@@ -44,13 +44,13 @@ if TYPE_CHECKING:
 START_POLL_S: Final = 0.2
 STATUS_POLL_S: Final = 2.0
 SWEEP_INTERVAL_S: Final = 1.0
-_FAILURES: Final[dict[str, MoveFailure]] = {
+_FAILURES: Final[dict[str, MoveFailure]] = {  # By error code. Any other counts as `transfer`.
     "MX2101": "unsupported",
     "MX2102": "unsupported",
     "MX2104": "unsupported",
     "MX2106": "incompatible",
 }
-_UNUSABLE: Final = ("MX2105", "MX2106")
+_UNUSABLE: Final = ("MX2105", "MX2106")  # The checkpoint is invalid, or incompatible here.
 
 
 class VmExit(NamedTuple):
@@ -189,7 +189,7 @@ class LocalVms:
                 kill = messages.Kill(row.name, reason, "migrated", is_binding=True)
                 await self._engine.request(kill, messages.ProcessList)
                 return
-            if status.paused and not status.paused_by_user:  # The latter stays on disk.
+            if status.paused and not status.paused_by_user:  # A user's pause needs no restore.
                 raise NodeError("it is paused, and cannot pay for a restore until it is funded")
             await self.sender.send(row, action.target)
         except Exception as cause:
