@@ -1,4 +1,8 @@
-"""Converts committed rows of the state database to the rows of each home's `Replica`."""
+"""Converts committed rows of the state database to the rows of each home's `Replica`.
+
+Each table has a converter, which gives a stored row its home and its key, `FIELD/NAME`, and strips
+`@HOME` from account names. In a set of changes, an empty value is a deletion.
+"""
 
 from __future__ import annotations
 
@@ -92,7 +96,7 @@ class LedgerExporter:
         self._changed: dict[Table[Any, Any], dict[object, object]] = defaultdict(dict)
         self._exported: dict[Table[Any, Any], dict[object, tuple[str, str]]] = defaultdict(dict)
         """The home and key under which each row was exported, to export its deletion."""
-        self._leased: dict[tuple[str, str], bytes] = {}
+        self._leased: dict[tuple[str, str], bytes] = {}  # The last exported result of `_leases`.
         self._income: Rows = {}
         """The default account's balance, if it has risen since it was exported."""
         self._exported_credits, self._income_due_s = 0, 0.0
@@ -118,7 +122,7 @@ class LedgerExporter:
             changed = self._changed.pop(table, {})
             for key in changed:
                 if exported := self._exported[table].pop(key, None):
-                    rows[exported[0]].setdefault(exported[1], b"")
+                    rows[exported[0]].setdefault(exported[1], b"")  # Unless `_convert` refills it.
             self._convert(table, changed, rows)
         self._tasks.add_changes(rows)
         before, self._leased = self._leased, self._leases()
@@ -151,7 +155,7 @@ class LedgerExporter:
         pending = self._changed[table]
         for key in dropped:
             pending[key] = None
-            if key not in self._exported[table]:
+            if key not in self._exported[table]:  # The replica never had it.
                 del pending[key]
         pending.update(changed)
         self._on_change()
@@ -165,6 +169,7 @@ class LedgerExporter:
                 rows[row[0]][row[1]] = encode(row[2])
 
     def _leases(self) -> dict[tuple[str, str], bytes]:
+        """Returns the rows of what running jobs have drawn or reserved, which no table stores."""
         drawn, calls, microusd = Counter[str](), Counter[str](), Counter[str]()
         for entry in self._engine.processes.current.values():
             if not entry.config.home_node and (lease := self._ledger.open_lease(entry.pid)):
@@ -244,7 +249,7 @@ class LedgerExporter:
     def _pinned(self, _number: int, row: ProcessRow) -> _Row:
         config = row.config
         entry = self._engine.processes.by_name.get(config.name)
-        if entry is None or entry.job.epoch or config.batch:
+        if entry is None or entry.job.epoch or config.batch:  # It has a row or a batch.
             return None
         return self.home_of(config.account), f"pinned/{config.name}", _public(process_status(entry))
 

@@ -3,6 +3,10 @@
 A *floor* is the part of a balance or limit that belongs to an adopter, and that this node must
 leave untouched while it is offline. An adopter derives it from the replica that it finds. That may
 be any version since the last confirmed export, so the highest of their floors applies.
+
+`on_export` adds a possible version, and `on_confirmed` leaves only the latest. Floors are keyed by
+account, grant or total. A missing name has no share at all, so an empty table forbids all spending,
+whereas None in place of a table means that it does not apply.
 """
 
 from __future__ import annotations
@@ -43,15 +47,15 @@ class FloorTracker:
     def __init__(self, table: Table[str, dict[str, Floor]]) -> None:
         self._table = table
         self._stored = table.load()
-        self._is_offline = SINGLETON_KEY in self._stored
-        self._latest = Replica()
+        self._is_offline = SINGLETON_KEY in self._stored  # That row has all `current` floors.
+        self._latest = Replica()  # The version that the latest export produces.
         self._replicas: list[Replica] = []
         """The last two versions that an adopter may find."""
         self._earlier = self._stored.get(SINGLETON_KEY)
         """The floors of any older versions that it may find."""
         self._recovered: dict[str, Floor] | None = self._stored.get(_CALLS_KEY, {})
         """The only floors that calls may use until the next confirmation; None after it."""
-        self._all: dict[str, Floor] | None = None
+        self._all: dict[str, Floor] | None = None  # The cached result of `current`.
         self._used: dict[str, Floor | None] = dict(self._recovered)
         """The floors for which calls have asked."""
         self._kept = set(self._recovered)
@@ -93,7 +97,7 @@ class FloorTracker:
 
     def on_export(self, rows: Rows, *, is_snapshot: bool) -> None:
         """Notes changes that may reach the replica from now on."""
-        if len(self._replicas) > 1:
+        if len(self._replicas) > 1:  # Keep only the floors of older versions, to bound the list.
             self._earlier, self._replicas = self.current(), []
         self._latest = with_changes(Replica() if is_snapshot else self._latest, _relevant(rows))
         self._replicas.append(self._latest)
@@ -131,6 +135,7 @@ class FloorTracker:
         self._store()
 
     def _derive_for_calls(self, names: Collection[str]) -> dict[str, Floor | None]:
+        """Returns the highest floors, after raising older versions' by the releases they lack."""
         found = _highest(self._earlier, self._replicas[:-1], names)
         if self._recovered is not None:
             found = _higher(self._recovered, found or {})

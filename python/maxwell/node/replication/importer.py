@@ -71,7 +71,7 @@ class LedgerImporter:
         ledger.import_balances({local_name(name, home): credits or 0 for name, credits in balances})
         if credits := ledger.minted("adopted") - minted:
             journal.event("adopted", now_ns, credits=credits)
-        for name in old.balances.keys() ^ new.balances.keys():
+        for name in old.balances.keys() ^ new.balances.keys():  # Opened or closed since `old`.
             if not grant_of(name):
                 row = AccountRow(0, 0) if name == DEFAULT_ACCOUNT else new.accounts.get(name)
                 self._accounts.put(local_name(name, home), row if name in new.balances else None)
@@ -130,7 +130,7 @@ class LedgerImporter:
             (job.name, job.submitted_at)
             for job in (*_pinned(base, now).values(), *base.results.values())
         }
-        adopted: dict[str, str] = {}
+        adopted: dict[str, str] = {}  # The name on this node of each batch that is taken over.
         for name, status in results.items():
             record = theirs.records.get(name)
             is_corrected = record is not None and has_record_changed(base.records.get(name), record)
@@ -222,6 +222,7 @@ def _local_usage(key: str, row: UsageRow | None, home: str) -> tuple[str, UsageR
 
 
 def _pinned(replica: Replica, now: datetime) -> dict[str, Process]:
+    """Returns the statuses of a replica's unfinished pinned jobs and batches, by name."""
     return replica.pinned | {
         name: batch_status(0, template, replica.cursors[name].abandoned(), now.timestamp())
         for name, template in replica.batches.items()

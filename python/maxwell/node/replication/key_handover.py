@@ -1,4 +1,4 @@
-"""Prepares model keys for the move of their ledger."""
+"""Prepares model keys for the move of their ledger. A key's calls bill an idle process."""
 
 from __future__ import annotations
 

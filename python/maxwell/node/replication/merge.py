@@ -1,6 +1,7 @@
 """Combines the changes that a home and its adopter made after their last common version.
 
-Spending adds up. Reservations, bills and remote calls are acknowledged only once they are
+Spending adds up. For jobs on other nodes, a ledger has *reservations* (grants that hold their
+credits), `calls` and the `billed` part of its usage. These are acknowledged only once they are
 replicated, so those that the home alone has recorded are undone: their senders repeat them.
 
 `base` is that common version, `ours` is the ledger on this node, and `theirs` is the replica that
@@ -50,7 +51,7 @@ def merge(
     needed = {*in_use, *(grant.payer for grant in merged.grants.values())}
     for name, row in (theirs.accounts | ours.accounts).items():
         is_open = name in ours.accounts and name in theirs.accounts
-        if is_open or name not in base.accounts or name in needed:
+        if is_open or name not in base.accounts or name in needed:  # Else a side has closed it.
             merged.accounts[name] = row
             if is_open and row.floor_credits == base.accounts.get(name, row).floor_credits:
                 floor = theirs.accounts[name].floor_credits
@@ -72,9 +73,9 @@ def merged_total(batch: str, base: Replica, ours: Replica, theirs: Replica) -> i
         else None
         for side in (base, ours, theirs)
     )
-    if old is None or our is None:
+    if old is None or our is None:  # Without a common version, nothing can be added up.
         return max(their or 0, our or 0)
-    for share, row in ours.calls.items():
+    for share, row in ours.calls.items():  # Undo the remote calls that only we have charged.
         if row.batch == batch:
             our -= row.charged_microusd - base.calls.get(share, RemoteCallsRow("")).charged_microusd
     return our + (their or 0) - old
@@ -92,13 +93,13 @@ def _higher(limit: int | None, other: int | None) -> int | None:
 def _merge_grants(merged: Replica, base: Replica, ours: Replica, theirs: Replica) -> None:
     for name, row in (ours.grants | theirs.grants).items():
         if not _is_reservation(name, row, ours):
-            if name in ours.grants or name not in base.grants:
+            if name in ours.grants or name not in base.grants:  # Otherwise we have ended it.
                 # Their `floor_credits` apply only if they have changed them.
                 floor = row.floor_credits  # None if an old replica lacks it.
                 if floor in (None, base.grants.get(name, row).floor_credits):
                     floor = ours.grants.get(name, row).floor_credits
                 merged.grants[name] = replace(row, floor_credits=floor)
-        elif name in theirs.grants:
+        elif name in theirs.grants:  # Only their reservations count.
             merged.grants[name], merged.allowances[name] = row, theirs.allowances[name]
             merged.revoked.pop(name.removeprefix(PREFIX), None)
     for name, allowance in (ours.allowances | theirs.allowances).items():
@@ -154,7 +155,7 @@ def _merge_balances(merged: Replica, base: Replica, ours: Replica, theirs: Repli
         totals[name] -= merged.balances[name]
         if totals[name]:
             overdrawn.add(name)
-    merged.balances[DEFAULT_ACCOUNT] = max(0, totals.total())
+    merged.balances[DEFAULT_ACCOUNT] = max(0, totals.total())  # With all that is left or owed.
     if totals.total() < 0:
         overdrawn.add(DEFAULT_ACCOUNT)
     return overdrawn
@@ -163,7 +164,7 @@ def _merge_balances(merged: Replica, base: Replica, ours: Replica, theirs: Repli
 def _merge_daily(name: str, base: Replica, ours: Replica, theirs: Replica) -> DailySpend:
     rows = [side.daily.get(name, DailySpend(0)) for side in (base, ours, theirs)]
     old_row, our_row, their_row = rows
-    day = max(our_row.day, their_row.day)
+    day = max(our_row.day, their_row.day)  # Only the spending of the latest day counts.
     old, our, their = (row.spent_microusd * (row.day == day) for row in rows)
     key = usage_key(str(date(1970, 1, 1) + timedelta(day)), name)
     replicated = base.billed.get(key, UsageRow())

@@ -80,7 +80,7 @@ class OfflineGuard:
     def _over_share(self, offline: Collection[str]) -> dict[int, ProcessEntry]:
         ledger = self._ledger
         running = [e for e in self._engine.processes.current.values() if ledger.is_leased(e.pid)]
-        unspent: Counter[str] = Counter()
+        unspent: Counter[str] = Counter()  # The credits in purses, which a pause preserves.
         for entry in running:
             for name in {entry.config.account, *ledger.grants.ancestry(entry.config.account)}:
                 unspent[name] += ledger.lease_balance(entry.pid)
@@ -115,7 +115,7 @@ class OfflineGuard:
             if account not in known:
                 return True
         root, payer = ledger.grants.root_account(account), ledger.grants.payer_of(account)
-        root = ledger.dollar_payers.source_of(root)
+        root = ledger.dollar_payers.source_of(root)  # The account whose credits it really spends.
         credits = ledger.held(root) - ledger.held_remotely[root] + unspent[root]
         if root not in known or max(0, credits) < known[root].credits:
             return False

@@ -1,6 +1,7 @@
 """Divides a ledger between a home that cannot reach the cluster and the node that adopts it.
 
-Both compute the shares from the last replicated version, so they agree without communicating.
+Both compute the shares from the last replicated version, so they agree without communicating. The
+home may spend its *share* of each balance and limit, and the adopter the rest, called the *floor*.
 """
 
 from __future__ import annotations
@@ -169,7 +170,7 @@ def _remaining(replica: Replica, name: str) -> tuple[int, int, int]:
     elif daily := replica.daily.get(name):
         microusd = (daily.limit_microusd or 0) - daily.spent_microusd
     credits = replica.balances.get(name, 0)
-    for row in () if allowance else replica.calls.values():
+    for row in () if allowance else replica.calls.values():  # Only accounts pay remote calls.
         if row.payer == name:
             credits -= row.held.energy_uj
             microusd -= row.held.cost_microusd if row.lost_day is None else 0

@@ -58,8 +58,8 @@ class Replica(msgspec.Struct):
     balances: dict[str, int] = {}
     accounts: dict[str, AccountRow] = {}
     grants: dict[str, GrantRow] = {}
-    allowances: dict[str, Allowance] = {}
-    revoked: dict[str, int] = {}
+    allowances: dict[str, Allowance] = {}  # The limits and spending of grants and sub-grants.
+    revoked: dict[str, int] = {}  # The original expiry of each revoked grant, by ID.
     conversations: dict[str, ConversationState] = {}
     """See `KeyConversations`."""
     daily: dict[str, DailySpend] = {}
@@ -70,7 +70,7 @@ class Replica(msgspec.Struct):
     """Per account, the day and the credits that running jobs drew and `usage` does not count."""
     in_flight: dict[str, tuple[str, int, int]] = {}
     """Per account, the day, number and reserved micro-dollars of those jobs' model calls."""
-    calls: dict[str, RemoteCallsRow] = {}
+    calls: dict[str, RemoteCallsRow] = {}  # The model calls of attempts on other nodes, by share.
     totals: dict[str, ReplicatedTotal] = {}
     batches: dict[str, BatchTemplate] = {}
     cursors: dict[str, BatchCursor] = {}
@@ -87,7 +87,7 @@ class Replica(msgspec.Struct):
     """Each `ProvisionalResult`, by `task_key`."""
     charges: dict[str, msgspec.Raw] = {}
     """Each task's `TaskStore.charges`, by `task_key`."""
-    pinned: dict[str, Process] = {}
+    pinned: dict[str, Process] = {}  # The unfinished pinned jobs outside batches.
     issuers: dict[str, bool] = {}
     """The public keys that signed the grants."""
     shares: dict[str, OfflineShare] = {}

@@ -5,6 +5,10 @@ adopted from nodes that are down. The API process takes numbered *exports* of th
 *confirms* each once the cluster has stored it. Without confirmations, another node may be adopting
 a ledger, so this node then spends only its share of it; see `offline_shares`. The rest, which it
 must leave to the adopter, is the *floor*. `Holding.term` is 0 until a ledger is first replicated.
+
+A change is first unexported (`_changed_s`), then unconfirmed (`_exported_s`), and counts as stalled
+by its age in either state. A confirmation covers every export so far. A model call that must be
+replicated requests `next_export`, and waits until `_confirmed_export` has reached that number.
 """
 
 from __future__ import annotations
@@ -101,22 +105,22 @@ class LedgerService:
         )
         payers.grants.add_unreached = self.unreached.add_to_grant
         self._extras: dict[str, Rows] = {}
-        """The imported rows that no other table stores, by home."""
+        """By home, the rows that only an import creates: grant issuers and offline shares."""
         for name, value in persistent.adopted.load().items():
             home, _, key = name.partition("/")
             self._extras.setdefault(home, {})[key] = value
         self._apply_extras()
-        self.lease: Lease | None = None
-        self._confirmed = rpc.ConfirmLedgers([], 0)
+        self.lease: Lease | None = None  # This node's lease in the cluster.
+        self._confirmed = rpc.ConfirmLedgers([], 0)  # The latest: its homes and its lease epoch.
         self._changed_s: float | None = None
         """The time of the oldest change that was not exported."""
         self._exported_s: float | None = None
         """The time of the oldest change that was exported but not confirmed."""
-        self._guarded_s = 0.0
+        self._guarded_s = 0.0  # When `poll` last checked the jobs of an offline node.
         self.next_export = 1
-        self._requested_export = self._confirmed_export = 0
+        self._requested_export = self._confirmed_export = 0  # The highest number of each kind.
         self.is_member = False
-        self._moving_until_s: dict[str, float] = {}
+        self._moving_until_s: dict[str, float] = {}  # By home; see `MOVE_S`.
 
     def is_moving(self, home: str) -> bool:
         """Returns whether a ledger's move waits for jobs to exit, so that none may replace them."""
@@ -135,7 +139,7 @@ class LedgerService:
                 )
 
     def fits_share(self, job: ProcessConfig, added: Amount, *, pays_energy: bool) -> bool:
-        """Returns whether the share of a job's payer covers its reservations and `added`."""
+        """Returns whether the offline share of a job's payer covers its holds and `added`."""
         if not self._holdings[OWN].term and self._exporter.home_of(job.account) == OWN:
             return True  # There is no replica to take over.
         return self._guard.fits_share(job, added, pays_energy=pays_energy)
@@ -155,7 +159,7 @@ class LedgerService:
         return self._exporter.home_of(job.account) not in self._connected_homes()
 
     def _connected_homes(self) -> Collection[str]:
-        lease = self.lease
+        lease = self.lease  # A confirmation counts only while the lease that it names is valid.
         if lease is None or lease.epoch != self._confirmed.epoch:
             return ()
         return self._confirmed.homes if self._clock.boot_ns() // 1_000_000 < lease.until_ms else ()
@@ -200,19 +204,19 @@ class LedgerService:
             case rpc.ListHoldings():
                 pass
             case rpc.SetHolding(home, holding):
-                if home == OWN and not self._holdings[OWN].term:
+                if home == OWN and not self._holdings[OWN].term:  # Its first replication begins.
                     self._floors.start(self._snapshot(OWN))
                 self._hold(home, holding)
                 self._apply_extras()
             case rpc.ExportLedgers(snapshots):
                 rows = self._export(snapshots)
             case rpc.ConfirmLedgers(homes):
-                self._confirmed, self._exported_s = operation, None
+                self._confirmed, self._exported_s = operation, None  # No export is unconfirmed.
                 if OWN in homes:
                     self._floors.on_confirmed()
                 was_awaited = self._requested_export > self._confirmed_export
                 self._confirmed_export = self.next_export - 1
-                if was_awaited:
+                if was_awaited:  # Send the model calls that waited for this confirmation.
                     self._scheduler.run(self._engine.clock.elapsed_ns)
             case rpc.ImportLedger():
                 self._import(operation)
@@ -245,13 +249,14 @@ class LedgerService:
 
     def _export(self, snapshots: list[str]) -> dict[str, Rows]:
         if self._changed_s is None and not snapshots and self._requested_export < self.next_export:
-            return {}
+            return {}  # Nothing has changed, and no call waits for an export.
         for home in {*snapshots, *self._confirmed.homes} & self._holdings.keys():
             holding = self._holdings[home]
             self._hold(home, replace(holding, sequence=holding.sequence + 1))
         self._persistent.commit_if_due(force=True)
         rows = self._exporter.take_changes() | {home: self._snapshot(home) for home in snapshots}
         self.next_export += 1
+        # The changes are now unconfirmed. An older unconfirmed one keeps its time.
         self._exported_s, self._changed_s = self._exported_s or self._changed_s, None
         if OWN in rows and OWN in (*snapshots, *self._confirmed.homes):
             self._floors.on_export(rows[OWN], is_snapshot=OWN in snapshots)
@@ -288,7 +293,7 @@ class LedgerService:
         self._keys.replace_conversations(ours.conversations, merged.conversations)
         self._importer.apply_calls(home, merged)
         extras = {f"issuers/{key}": encode(True) for key in ours.issuers | theirs.issuers}
-        if home != OWN:
+        if home != OWN:  # Keep the shares that an earlier adopter derived, or else derive them now.
             shares = theirs.shares or offline_shares(theirs)
             extras |= {f"shares/{name}": encode(one) for name, one in shares.items()}
             totals = theirs.total_shares if theirs.shares else total_shares(theirs)
@@ -354,14 +359,14 @@ class LedgerService:
         for home, rows in self._extras.items():
             replica = decode_replica(rows)
             self._grants.adopted_issuers.update(replica.issuers)
-            if self._holdings[home].is_removed:
+            if self._holdings[home].is_removed:  # It cannot return, so it has no share.
                 continue
             ledger.batch_totals.withheld_microusd |= replica.total_shares
             for name, share in replica.shares.items():
-                if name in grants:
+                if name in grants:  # A live grant withholds part of its own balance and limits.
                     ledger.withheld[name] = share.credits
                     grants.withheld_uj[name] = share.limit_uj
                     grants.withheld_microusd[name] = share.limit_microusd
-                else:
+                else:  # An account does so itself, and the payer does so for an ended grant.
                     ledger.withheld[local_name(share.payer or name, home)] += share.credits
                     daily[local_name(name, home)] = share.limit_microusd

@@ -1,4 +1,7 @@
-"""Reports what a lost home can still spend of a grant or account that its adopter restricts."""
+"""Reports what a lost home can still spend of a grant or account that its adopter restricts.
+
+A revocation or a lower limit does not reach a home that is down, which keeps its offline share.
+"""
 
 from __future__ import annotations
 
