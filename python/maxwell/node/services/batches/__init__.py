@@ -7,8 +7,11 @@ portable batch get their slots here too, but `maxwell.cluster.http.batches` subm
 `start_room` decides how many more jobs a node starts or claims: the least that memory and cores
 (`machine_room`), weights and providers (`gateway.engine.scheduling.start_window`) allow.
 
-A resume is a retry's submission with `is_resume`. A job whose `Job.kept` is set is a judge from the
-start. It reads the attempt's log, or in a cluster its kept result.
+A resume is a retry's submission with `is_resume`. If a task's result has `judged_next`, its next
+job only judges that earlier attempt, which is the job's `Job.kept`. It reads the attempt's log, or
+in a cluster its kept result.
 
-`service.BatchServices` lists the parts.
+A batch's `template` is its submission, and its `cursor` is its progress: `active` has the indexes
+of the running tasks, and `position` counts the starts. Its *record* is stored with its task list,
+and gets the cursor when the batch finishes. `service.BatchServices` lists the parts.
 """

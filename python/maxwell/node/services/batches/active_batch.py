@@ -73,8 +73,8 @@ class ActiveBatch:
         self.newest_index = core.cursor.index_at(core.cursor.last_index)
         self._clock = clock
         self._starts_s = clock.monotonic_s() + _delay_left_s(core, clock)
-        self._held_from_s: dict[Hold, float] = {}
-        self._held_until_s: dict[Hold, float] = {}
+        self._held_from_s: dict[Hold, float] = {}  # When each unbroken series of holds began.
+        self._held_until_s: dict[Hold, float] = {}  # When it ends, unless another follows.
         self._standings: dict[Resource, tuple[Standing, float]] = {}
         """Each with the time at which it expires."""
 

@@ -1,4 +1,8 @@
-"""Records what accounts have paid for the tasks of batches; see `batch.core.charges`."""
+"""Records what accounts have paid for the tasks of batches; see `batch.core.charges`.
+
+A portable batch keeps *charges*: for each task, the cost of each of its processes' model calls.
+They decide the task's cost, because the job's own bill may be incomplete if its node was lost.
+"""
 
 from __future__ import annotations
 

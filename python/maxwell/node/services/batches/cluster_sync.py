@@ -50,7 +50,7 @@ class ClusterSync:
         self._changes = registry.changes
         self._archive = archive
         self._gate = gate
-        self._underfunded: set[int] = set()
+        self._underfunded: set[int] = set()  # The batches that lacked credits at the last sync.
 
     def sync(self, request: SyncBatches, *, is_admitting: bool = False) -> ClusterBatches:
         """Records the exits of cluster jobs, takes the requested indexes and reports changes."""
@@ -62,7 +62,7 @@ class ClusterSync:
             if (batch := self._changes.known.get(number)) is not None:
                 started[number] = self._start_attempts(batch, position)
         self._record_waits(request)
-        if request.is_full:
+        if request.is_full:  # The submitter wants every batch, not only the changes.
             for name, index, result in self._tasks.all_provisional():
                 provisional.append(self._provisional_job(name, index, result))
             self._changes.pending.clear()
@@ -85,7 +85,7 @@ class ClusterSync:
             if batch is None or not _is_active_attempt(batch, job):
                 continue
             core = batch.core
-            if job.is_held_back:
+            if job.is_held_back:  # A pause kept it from starting, so its task returns to the queue.
                 core.put_back(job.index)
             elif job.status is None:
                 core.end_attempt(job.index, None, job.problem)
@@ -191,7 +191,7 @@ class ClusterSync:
         )
 
     def _carried(self) -> dict[str, str]:
-        """Returns `ClusterBatches.carried`."""
+        """Returns, by batch, the archives of `--carry` directories that a retry may still need."""
         carried: dict[str, str] = {}
         solved: list[tuple[float, str]] = []
         for name in self._tasks.replicated:

@@ -40,7 +40,7 @@ class _Reading(NamedTuple):
     digest: str
     state: tuple[int, ...]
     since_s: float
-    is_settled: bool
+    is_settled: bool  # Whether the state was old enough that any later edit must change it.
 
 
 class CodeWatch:
@@ -140,7 +140,7 @@ class CodeWatch:
             return
         code = self._core.template.code or code  # `_edits` may have changed it.
         assert code.judge is not None, "BUG: the judge is gone"
-        if self._is_judge_unused and all(edits.values()):
+        if self._is_judge_unused and all(edits.values()):  # A missing file has an empty digest.
             judge = replace(code.judge, files=code.judge.files | edits)
             code = replace(code, rewritten=code.rewritten.union(edits))
             self._update(code.with_judge(judge, replaces_verdicts=False))

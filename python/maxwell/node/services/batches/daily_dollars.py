@@ -60,8 +60,8 @@ class BatchPace:
 
     def __init__(self, now_s: float) -> None:
         self._observed_s = self._progressed_s = now_s
-        self._progress = (0, 0, 0)
-        self._first_ended: int | None = None
+        self._progress = (0, 0, 0)  # Its starts, ended tasks and cost when they last changed.
+        self._first_ended: int | None = None  # The tasks that had ended before it was observed.
         self._ended = self._running_max = 0
         self._job_s = self._job_s_at_progress = 0.0
         """The sum of the times for which its jobs were seen running."""
@@ -124,7 +124,7 @@ class DailyDollars:
         self._engine = engine
         self._registry = registry
         self._ledger = engine.economy.ledger
-        self._meters = self._ledger.batch_totals.meters
+        self._meters = self._ledger.batch_totals.meters  # Each batch's cost, call by call.
         self._rivals: dict[ActiveBatch, _Rival] = {}
         self._batch_count = 0
         self._plan_at_s = 0.0
@@ -219,13 +219,13 @@ class DailyDollars:
         )
         is_held = not cursor.active and bool(self.wait_reason(batch))
         rival.pace.observe(now_s, evidence, cursor.position, is_held=is_held)
-        is_wide = not batch.core.config.has_default_parallel and meter.payments > 0
+        may_start_more = not batch.core.config.has_default_parallel and meter.payments > 0
         return Claim(
             evidence=evidence,
             queued=self._startable_today(payer, batch, evidence),
             today_microusd=max(0, meter.cost_microusd - rival.day_began_microusd),
             assumed_microusd=self._assumed_microusd(batch),
-            jobs_min=FIRST_JOBS_MIN_WITH_PARALLEL if is_wide else FIRST_JOBS_MIN,
+            jobs_min=FIRST_JOBS_MIN_WITH_PARALLEL if may_start_more else FIRST_JOBS_MIN,
         )
 
     def _today_microusd(self, payer: str, batch: ActiveBatch) -> int:

@@ -1,4 +1,11 @@
-"""Holds the working directories of the tasks that run on this node alone."""
+"""Holds the working directories of the tasks that run on this node alone.
+
+A batch has one of three layouts. With `attempts_folder`, each attempt gets an empty directory in
+it. Otherwise all tasks share `config.folder`, unless `tasks.folder` has placeholders that give each
+its own. Other runs may name those too, so a job *claims* its directory: it holds a lock that keeps
+them from renaming it aside. A job that only judges an earlier attempt (`judged_next`) needs that
+attempt's directory, and gets a `Loss` if it is gone or reused.
+"""
 
 from __future__ import annotations
 
@@ -47,13 +54,13 @@ class TaskDirectories:
                 return make_attempt_directory(attempts, index, result.next_attempt)
             path = attempt_directory(attempts, index, result.judged_next.number)
             return path if os.path.isdir(path) else GONE
-        if tasks is None or not tasks.folder:
+        if tasks is None or not tasks.folder:  # All tasks share `base`.
             return GONE if result.judged_next and not os.path.isdir(base) else base
         if (row := self._tasks.row(batch.config.name, index)) is None:
             raise ConfigError("its task list is on another node", code="MX2002")
         if result.judged_next is None:
             directory = _directory(batch, index, row, result.next_attempt, result.next_step)
-            if batch.config.judge:
+            if batch.config.judge:  # Refuse a prepared directory in which another run has worked.
                 path = resolve_directory(base, whole_path(directory))
                 check_unchanged(path, directory.use.run_id)
             held = claim(base, directory)

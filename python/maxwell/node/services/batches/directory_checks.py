@@ -1,4 +1,7 @@
-"""Checks a batch's working directories at its submission."""
+"""Rejects a batch at its submission if another run uses, or has changed, its task directories.
+
+A directory's *record* is a file beside it that names its last user. A job locks it while it runs.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +47,7 @@ def check_unused(
         check_work_is_kept(config, tasks)
     if base is None or tasks is None or not is_exclusive(tasks, is_judged=is_judged):
         return
-    # A run locks a directory's record while using it. For `{id}/src`, that of `{id}` counts too.
+    # For `{id}/src`, `varying` is `{id}` and `below` is `src`. The records of both levels count.
     varying, below = tasks.split_at_last_placeholder()
     suffixes = ["/".join(("", *below[:depth])) for depth in range(len(below) + 1)]
     template_of = cache(partial(tasks.for_attempt, config.escalate))
@@ -54,7 +57,7 @@ def check_unused(
         for number, step in enumerate(range(result.next_step, steps), result.next_attempt):
             template = template_of(number, step)
             path = os.path.normpath(f"{base}/{template.fill([varying], row)[0]}")
-            state = max(probe(path + suffix) for suffix in suffixes)
+            state = max(probe(path + suffix) for suffix in suffixes)  # MISSING < FREE < LOCKED
             if state is RecordState.MISSING:
                 break  # No run has come this far with the task.
             if state is RecordState.LOCKED:

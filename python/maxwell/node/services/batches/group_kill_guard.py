@@ -25,7 +25,7 @@ _INTERVAL_S_MIN: Final = 0.005
 _INTERVAL_S_MAX: Final = 1.0
 _RELEASE_S: Final = 0.2
 """The time for a stopped task to free its memory."""
-_SMALL_DIVISOR: Final = 4
+_SMALL_DIVISOR: Final = 4  # A task frees little if the largest one has this many times its memory.
 
 
 class GroupKillGuard:

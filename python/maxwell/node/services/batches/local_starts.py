@@ -137,7 +137,7 @@ class LocalStarts:
             return False
         config, active = batch.core.config, len(batch.core.cursor.active)
         credits = self._engine.start_credits(config, batch.admitted)
-        if active and not self._try_cover(batch, credits):
+        if active and not self._try_cover(batch, credits):  # A lone job is placed regardless.
             if batch.wait is None or batch.wait.kind != "credits":
                 batch.wait = Wait("credits", start_wait(self._engine.economy, config, credits))
             return False  # Active jobs refund their balances when they exit.
@@ -203,7 +203,7 @@ class LocalStarts:
             self._machine.on_start(entry, has_task_list=batch.core.template.tasks is not None)
         if entry.waits.for_image:
             batch.fetching = [*filter(_is_pending, batch.fetching), entry]
-        if (status := entry.exit_status) is None:
+        if (status := entry.exit_status) is None:  # Otherwise it has failed to start.
             return
         self.needs_poll = True
         if status.outcome == "bankrupt":

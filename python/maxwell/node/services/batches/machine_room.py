@@ -61,11 +61,11 @@ class _BatchLoad:
     ) -> None:
         assumed_bytes = ASSUMED_BYTES if is_pinned_list or config.vm else ASSUMED_SMALL_BYTES
         assumed_bytes = min(assumed_bytes, config.memory_max_bytes) if config.command else 0
-        self.needs: Final = TaskNeeds(assumed_bytes, now_s)
-        self.task_bytes = assumed_bytes
+        self.needs: Final = TaskNeeds(assumed_bytes, now_s)  # Learns from the tasks so far.
+        self.task_bytes = assumed_bytes  # The estimated peak of one task.
         self.tasks: dict[int, int] = {}
         """The bytes that are set aside for each task."""
-        self.busy: set[int] = set()
+        self.busy: set[int] = set()  # The tasks that are starting, have a core or wait for one.
         self.long_judges: set[int] = set()
         self.recount_due_s = now_s
         self.has_time_limit: Final = config.deadline_ns is not None
@@ -150,7 +150,7 @@ class MachineRoom:
         peak = load.command_peaks_bytes.pop(task.number, 0)
         if task.slot is not None:
             peak = max(peak, peak_bytes(task, task.slot))
-        if task.judge.is_next:
+        if task.judge.is_next:  # The task goes on as its judge, and keeps its room.
             load.command_peaks_bytes[task.number] = peak
             return
         if task.judge.has_verdict and task.slot is not None:

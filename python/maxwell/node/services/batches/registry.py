@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class ChangeLog:
-    """The portable batches by number.
+    """Tracks, by number, which portable batches `cluster_sync` must report to the cluster.
 
     Attributes:
         pending: those that have changed since their last report, or that may change with time.

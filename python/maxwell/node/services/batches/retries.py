@@ -1,4 +1,8 @@
-"""Checks that a finished batch can be retried or resumed, before anything is spent."""
+"""Checks that a finished batch can be retried or resumed, before anything is spent.
+
+A *resume* runs the tasks that have no verdict, and a *retry* also the unsolved ones.
+A submission passes `checked` when it arrives, and `plan` and `next_code` once it is compiled.
+"""
 
 from __future__ import annotations
 
