@@ -5,4 +5,7 @@ routes requests to them. `submissions` registers a job. When its process exits, 
 job or continues it as its judge, or through `job_restarts` or `sandbox_keeper`. After a restart of
 the node, `boot_recovery` does. On the private node of `run --sandboxes`, `run_leftovers` ends
 sandboxes and single jobs at boot and at shutdown.
+
+A process's `number` is what clients see as its pid. A job with `job.epoch` is an attempt that the
+cluster assigned, and one with `home_node` or `home_account` is paid for by another node.
 """

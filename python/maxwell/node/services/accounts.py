@@ -62,7 +62,7 @@ class AccountManager:
             economy.adopt_account(name, row.number)
             self._dollar_payers.put(name, _default_of(name), row.floor_credits)
             self._shares[name] = row.share_ppm if has_income or is_qualified(name) else 0
-            if row.is_brought and not is_qualified(name):
+            if row.is_brought and not is_qualified(name):  # A submission created it.
                 self._last_used_s[name] = self._checked_s
         if has_income:
             own = (ppm for name, ppm in self._shares.items() if not is_qualified(name))
@@ -70,7 +70,7 @@ class AccountManager:
         self._divide_income()
 
     def _divide_income(self) -> None:
-        """Gives each adopted home an equal part of the default account's share, rounded down."""
+        """Splits our default account's share equally among all homes, for their own accounts."""
         defaults = [name for name in self._shares if name == _default_of(name)]
         part_ppm = self._shares[DEFAULT_ACCOUNT] // len(defaults)
         shares = self._shares | dict.fromkeys(defaults, part_ppm)
@@ -147,12 +147,10 @@ class AccountManager:
             )
 
     def records(self) -> list[api.Account]:
-        """Returns the status of every account."""
         unconfirmed = self.unconfirmed_today()
         return [self._record(name, unconfirmed.get(name, NOTHING)) for name in self._shares]
 
     def record(self, name: str) -> api.Account:
-        """Returns the status of one account."""
         return self._record(name, self.unconfirmed_today().get(name, NOTHING))
 
     def _record(self, name: str, unconfirmed: Amount) -> api.Account:
@@ -263,7 +261,7 @@ class AccountManager:
                 limits[account.name] = account.daily_spend_max_microusd
             if account.name not in self._shares:
                 new.append(account)
-            elif account.name in self._dollar_payers:
+            elif account.name in self._dollar_payers:  # Giving it energy ends that status.
                 has_both = account.name in limits and not account.is_dollar_only
                 if has_both and self.is_from_submission(account.name):
                     shortfalls[account.name] = account.funds_uj

@@ -1,4 +1,7 @@
-"""Serves the cluster's requests about the attempts that run on this node."""
+"""Serves the cluster's requests about the attempts that run on this node.
+
+The node that pays for an attempt reserves a *share* of credits for it, and raises it on request.
+"""
 
 from __future__ import annotations
 
@@ -71,7 +74,7 @@ class ClusterAttempts:
         """
         economy = self._engine.economy
         is_capped = economy.has_chosen_cap and economy.has_income(process.account)
-        if not is_capped or process.module:
+        if not is_capped or process.module:  # Otherwise reserve a little of the payer's income.
             return process.funds_uj
         source = economy.ledger.dollar_payers.source_of(process.account)
         affordable = min(process.funds_uj, economy.income_mw(source) * NEEDED_CPU_MS)

@@ -78,7 +78,6 @@ class CompileQueue:
         self._cache: dict[Path, _CacheEntry] = {}
 
     def fileno(self) -> int:
-        """Returns the file descriptor to poll for results."""
         return self._done.fileno()
 
     def submit(

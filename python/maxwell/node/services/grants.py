@@ -6,6 +6,9 @@ account. A holder can derive a sub-grant with tighter limits, which draws on the
 is refunded to the payer. A grant with only a dollar limit reserves nothing
 (`maxwell.market.dollar_payers`). A *reservation* is a grant without a token, which holds a *share*
 of credits for each of some attempts on other nodes (`reservations`).
+
+A token is a chain of `blocks`, each with its ledger account in `accounts`. The first is the *root*
+grant, which the node signed. Each later one is a sub-grant, and the last pays for the bearer.
 """
 
 from __future__ import annotations
@@ -80,7 +83,6 @@ class GrantManager:
     """Issues, authorizes, revokes and expires grants.
 
     Args:
-        persistent: persists grants across restarts.
         accounts: the accounts that fund grants.
         state: the state directory, passed to commands so that they can submit jobs.
         processes: yields all running, pending and compiling processes.
@@ -119,7 +121,7 @@ class GrantManager:
         """The table key (`ID` or `ID@HOME`) and original expiry of each revoked grant, by ID."""
         self._ending = {PREFIX + id_ for id_ in self._revocations}
         """The grants that were revoked or have expired, but whose files may still be needed."""
-        self._ended: set[str] = set()
+        self._ended: set[str] = set()  # Those that no job uses any more, until `take_ended`.
         self.adopted_issuers: set[str] = set()
         """The public keys that signed the grants of imported ledgers."""
         for name, row in self._active.items():
@@ -151,7 +153,7 @@ class GrantManager:
         return self._clock.now_s()
 
     def _time_of(self, grant: Grant) -> float:
-        """Returns the time against which a token's conditions are checked."""
+        """Returns the time for a token's conditions, which a clock step never sets back."""
         return self._now_s + self._ledger.grants.lead_s(grant.accounts[0])
 
     def _own_mint(self) -> GrantIssuer:
@@ -229,7 +231,6 @@ class GrantManager:
         return self._record(name)
 
     def records(self) -> list[api.Grant]:
-        """Returns the status of every grant."""
         counts = self._count_processes()
         return [self._record(name, counts) for name in self._active]
 
@@ -603,7 +604,7 @@ class GrantManager:
         missing = [index for index, name in enumerate(grant.accounts) if name not in grants]
         if not missing:
             return []
-        if missing[0] == 0:
+        if missing[0] == 0:  # The root grant itself is unknown.
             raise GrantError("grant not found on this node")
         root = grant.accounts[0]
         if len(grants.subtree(root)) + len(missing) > SUB_GRANTS_MAX:

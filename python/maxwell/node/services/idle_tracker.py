@@ -40,7 +40,7 @@ class IdleTracker:
     def pay_income(self) -> None:
         """Pays the income that accrued while the idle node ran no epochs, at most once an epoch."""
         now_ns = self._engine.clock.elapsed_ns
-        if self._vms.preserved:
+        if self._vms.preserved:  # Their returned balances must not expire before the next boot.
             return
         if self._engine.config.power_mw is None or now_ns - self._income_paid_ns < EPOCH_NS:
             return

@@ -70,11 +70,11 @@ class JobControl:
         name = operation.name
         self._hidden.require_visible(name)
         if self._batches.queries.is_active(name):
-            is_spread = self._batches.queries.is_portable(name)
+            is_portable = self._batches.queries.is_portable(name)
             self._batches.control.cancel(
                 name, Cancellation("killed", operation.reason, operation.cause)
             )
-            return messages.ProcessList([self._queries.find(name)], is_cluster_batch=is_spread)
+            return messages.ProcessList([self._queries.find(name)], is_cluster_batch=is_portable)
         status = ExitStatus("killed", operation.cause, operation.reason)
         entry = self._queries.require_active(name)
         kill_without_restart(self._engine, self._persistent, entry, status)
@@ -96,14 +96,14 @@ class JobControl:
     ) -> messages.ProcessList:
         name = batch.name
         self._hidden.require_visible(name)
-        is_spread = self._batches.queries.is_portable(name)
+        is_portable = self._batches.queries.is_portable(name)
         if isinstance(operation, messages.Resume):
             self._batches.control.unpause(name, operation.role)
         elif batch.outcome is None or batch.paused_by_user:
             self._batches.control.pause(batch, operation.role)
         else:
             raise finished_error(name)
-        return messages.ProcessList([self._queries.find(name)], is_cluster_batch=is_spread)
+        return messages.ProcessList([self._queries.find(name)], is_cluster_batch=is_portable)
 
     def fund(self, name: str, credits: int) -> api.Process:
         """Adds credits from a job's account to its budget."""
@@ -140,7 +140,7 @@ class JobControl:
 
     def allow(self, operation: messages.Allow) -> messages.ProcessList:
         """Raises the dollar limit of a job or a batch, or ends a job's pause in a loop."""
-        is_spread = self._batches.queries.is_portable(operation.name)
+        is_portable = self._batches.queries.is_portable(operation.name)
         limit = operation.spend_max_microusd
         if (
             self._batches.queries.is_active(operation.name)
@@ -148,13 +148,13 @@ class JobControl:
             and not operation.resume
         ):
             status = self._batches.control.raise_total(operation.name, limit)
-            return messages.ProcessList([status], is_cluster_batch=is_spread)
+            return messages.ProcessList([status], is_cluster_batch=is_portable)
         entry = self._queries.require_job(operation.name)
         has_grant = entry.config.account in self._engine.economy.ledger.grants
         allow(entry, operation, has_grant=has_grant)
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
         self._engine.wake(entry)
-        return messages.ProcessList([process_status(entry)], is_cluster_batch=is_spread)
+        return messages.ProcessList([process_status(entry)], is_cluster_batch=is_portable)
 
     def rebid(self, operation: messages.Rebid) -> messages.Result:
         entry = self._queries.require_active(operation.name)

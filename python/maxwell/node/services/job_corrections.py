@@ -2,7 +2,9 @@
 
 A process hands its usage on to the next one of its job (see `Job`), so that bill may have several
 copies: in the history of exits, and in the job's active process. Each copy is corrected as part of
-its own attempt if it continues the lost one, as a judge does, and otherwise as earlier usage.
+its own attempt if it continues the lost one, as a judge does, and otherwise as earlier usage. A
+process is *lost* if it was running when the node crashed. Its calls in flight were billed at their
+worst case, and `late_usage` has since learnt their real cost.
 """
 
 from __future__ import annotations

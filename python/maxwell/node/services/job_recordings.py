@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class JobRecordings:
-    """`batches` are those that this node holds."""
+    """Lets a repeated attempt reuse paid replies. `batches` are those that this node holds."""
 
     def __init__(
         self, journal: DaemonJournal, exited: ExitHistory, batches: Mapping[str, ActiveBatch]

@@ -41,7 +41,7 @@ class KeyConversations:
 
     def track(self, entry: ProcessEntry) -> None:
         """Gives a key's new process the stored totals, and stores their changes from now on."""
-        prefix, logged = row_prefix(entry.config), entry.job.conversations
+        prefix, logged = row_prefix(entry.config), entry.job.conversations  # From its call log.
         states = self._table.with_prefix(prefix)
         saved = SavedConversations()
         saved.last_number = max((state.number for state in states.values()), default=0)

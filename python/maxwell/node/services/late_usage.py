@@ -79,7 +79,7 @@ class LateUsage:
             self._repeat_reservations(row)
 
     def _repeat_reservations(self, row: InterruptedCalls) -> None:
-        """Keeps calls open in the logs that the job's next process continues; see `CallMerger`."""
+        """Logs reservations again, so that their late settlements find them in continued logs."""
         events = [self._event(row, call.step) for call in row.calls]
         for event in events:
             self._journal.audit_late_step(event)
@@ -136,7 +136,7 @@ class LateUsage:
             del self._table[number]
         self._rows.clear()
         self._unheard.clear()
-        if self._table.load():
+        if self._table.load():  # The deletions are not committed yet, so a later poll returns here.
             return
         for reader in self._readers:
             with suppress(OSError):

@@ -68,8 +68,6 @@ class DaemonJournal(Journal):
     """A journal with bounded memory use, for a long-running daemon.
 
     Args:
-        directory: the log directory.
-        channel: the channel to the API process.
         persistent: makes the steps of model calls durable until they are logged.
         on_measure: called if startup has to wait for calibration.
         records: the audit log; None discards events and receipts.

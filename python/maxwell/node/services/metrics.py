@@ -71,7 +71,7 @@ class MetricsCollector:
         logging.getLogger("maxwell").addHandler(self._warnings)
         self._exit_counts = Counter[str]()
         self._succeeded = 0
-        self._high_water_uj: dict[str, int] = dict.fromkeys(PARTS, 0)
+        self._high_water_uj: dict[str, int] = dict.fromkeys(PARTS, 0)  # The most reported.
 
     def sample(self) -> None:
         """Records the usage of active processes. Call once per accounting interval."""

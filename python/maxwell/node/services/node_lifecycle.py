@@ -59,11 +59,7 @@ class NodeLifecycle:
             services.resources.remove_unused_models(services.submissions.is_active)
 
     def epoch(self) -> None:
-        """Runs periodic tasks at the end of each accounting interval (epoch).
-
-        Publishes process events, checkpoints usage, caps accumulated income, closes idle accounts
-        and sends status samples.
-        """
+        """Runs the periodic tasks at the end of each epoch."""
         services = self._services
         services.exits.publish_and_reap()
         if not services.shutdown.has_begun:

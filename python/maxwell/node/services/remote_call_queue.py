@@ -1,12 +1,15 @@
 """Stands in for a job on another node, at the limits that it shares with this node's jobs.
 
 The job's node sends *reports*, which ask for calls and may ask for a *lease*: an amount within
-which the job calls without asking. A *runaway* is a task that has cost so much that its calls
-wait while other batches need the account's daily dollars.
+which the job calls without asking. A *runaway* is a task that has cost so much that its calls wait
+while other batches need the account's daily dollars.
 
 For each report, `RemoteCallManager` calls `update` and then `answer`. An ask waits in `calls` until
 it is decided, and its answer stays in `_amounts` until a report no longer has that ask. An approved
 call is from then on part of `_reported`, the amount that the job's node says it holds.
+
+An ask has the `most` and the `least` with which its call can be sent. An answer states each limit
+as a ceiling for that attempt: what it has used and holds, plus what is still free.
 """
 
 from __future__ import annotations
@@ -98,10 +101,10 @@ class RemoteCallQueue(PurseOwner):
         self._own_credits = self._sent_calls = self._discarded_microusd = 0
         self._amounts: dict[int, Amount | None] = {}
         """The answers that the attempt has yet to collect, by call; None is a refusal."""
-        self._is_soft = False
+        self._is_soft = False  # Whether the job has a soft limit, and so asks by expected cost.
         self._spent_microusd = row.used.cost_microusd
         self._patience_ms: dict[int, int] = {}
-        """That of each call in the latest report."""
+        """How long each call of the latest report may be kept waiting as a runaway's."""
         members = [
             LimitMember.of_dollars(scheduler.limit(name, COST), remaining)
             for name, remaining in self._limits.queues().items()
@@ -179,7 +182,7 @@ class RemoteCallQueue(PurseOwner):
                 calls.settle(calls.in_flight[number], _CALL)
         for call in [call for number, call in calls.waiting.items() if number not in asks]:
             calls.cancel(call)
-        self._own_credits = report.own_credits
+        self._own_credits = report.own_credits  # What the job's own balance can add to a call.
         self._spent_microusd = report.used.cost_microusd
         self._patience_ms = {ask.id: ask.patience_ms for ask in report.asks}
         self.set_in_flight(report.held, report.in_flight)
@@ -192,7 +195,7 @@ class RemoteCallQueue(PurseOwner):
                     self._is_soft = True
                 request.is_optional = ask.is_optional
                 calls.add(request)
-        if (added := report.discarded_microusd - self._discarded_microusd) > 0:
+        if (added := report.discarded_microusd - self._discarded_microusd) > 0:  # Cut trials.
             self._discarded_microusd += added
             for member in self.shared_limits:
                 if member.limit.dimension == COST:

@@ -72,7 +72,7 @@ class RemoteCallManager:
         self._numbers = count(-2, -1)  # Those of the gateway's own jobs are positive.
         self._sandboxes: dict[str, dict[str, None]] = {}
         """The `SHARE/PID` of the sandboxes that have a row or a queue, by share."""
-        self._unposted: dict[str, list[CallUsage]] | None = None
+        self._unposted: dict[str, list[CallUsage]] | None = None  # Set within `one_posting`.
         self._check_at_s = 0.0
         self.on_released: Callable[[str, str, Amount], None] | None = None
         """Receives the payer, batch and amount of a hold that ends without being spent."""
@@ -190,6 +190,7 @@ class RemoteCallManager:
         return renewed
 
     def _may_lease(self, row: RemoteCallsRow) -> bool:
+        """Returns False for a batch whose tasks cannot be charged for what a lease has spent."""
         return not row.batch or self._has_charges(row.batch)
 
     def finish(self, share: str, payer: str, used: CallUsage | None) -> None:

@@ -61,7 +61,7 @@ class SandboxKeeper:
         self._checkpoints = state / CHECKPOINTS_DIR
         self._processes = processes
         self._kill = kill
-        self._kept_until_s: dict[ProcessEntry, float] = {}
+        self._kept_until_s: dict[ProcessEntry, float] = {}  # When each stopped sandbox is ended.
         engine.pauses.before_resume = self._before_resume
 
     def add(self, entry: ProcessEntry) -> None:
@@ -73,7 +73,7 @@ class SandboxKeeper:
         except OSError as error:
             self._stop(entry, f"cannot open its disk: {error.strerror}; fix that on the node")
             return
-        if entry.job.continuation is None:
+        if entry.job.continuation is None:  # It is new. The rest checks a recovered one.
             return
         if vm.checkpoint is not None and not has_manifest(vm.checkpoint):
             _drop_memory(entry)
@@ -173,7 +173,7 @@ class SandboxKeeper:
         """Replaces an exited process. A deferred one continues in the next boot instead."""
         vm, engine = entry.vm, self._engine
         assert vm is not None
-        if not vm.is_preserved:
+        if not vm.is_preserved:  # Its VM has failed, instead of being written to disk.
             self._handle_failure(entry)
         state = continuation_of(entry)
         if not entry.placed and entry.job.continuation is not None:
@@ -210,6 +210,8 @@ class SandboxKeeper:
             entry.job = replace(entry.job, restarts=entry.job.restarts + 1)
             self._engine.warn(f"{entry.name} lost its processes: {status.reason}")
             _warn_of_loss(entry, status.reason)
+        # It boots from its disk after a shutdown, or once a bad checkpoint is gone. It is stopped
+        # if it lacks funds, keeps a bad checkpoint, never ran, or has just been restarted.
         if status.cause == "node_shutdown" or (is_unusable and vm.checkpoint is None):
             return
         if status.outcome == "bankrupt":

@@ -89,8 +89,8 @@ class SandboxOwners:
     def add(self, entry: ProcessEntry) -> None:
         """Registers a sandbox before its timeout starts."""
         if (sandbox := entry.config.sandbox) is not None and sandbox.owner:
-            self._unmatched[entry] = bool(sandbox.expires_s)
-            self.match(lambda _name: True)
+            self._unmatched[entry] = bool(sandbox.expires_s)  # Only a recovered one has it yet.
+            self.match(lambda _name: True)  # Its job may still be on its way.
 
     def use(self, request: UseSandbox) -> None:
         """Gives an ownerless sandbox to a client; raises MX2002 if the client's job has ended."""

@@ -47,7 +47,7 @@ class Sandboxes:
         self.owners: Final = SandboxOwners(engine, persistent, kill, self._stop_if_pause_failed)
         self._clock = engine.clock.source
         self._expires_s: dict[ProcessEntry, float] = {}
-        self._next_s = math.inf
+        self._next_s = math.inf  # No timeout ends before this time.
         self._resuming: list[ProcessEntry] = []
 
     def with_model_access(self, process: ProcessConfig) -> ProcessConfig:

@@ -5,6 +5,7 @@ previous boot take the same path, without a waiting client.
 
 A submission is a new job or fleet, a *template* from which a batch makes its jobs, the next run of
 a finished batch (`is_retry`), or an attempt that the cluster assigns to this node (`job.epoch`).
+It passes `submit` (checks and names), `_admit` (compilation) and `_complete` (adding the jobs).
 """
 
 from __future__ import annotations
@@ -115,7 +116,6 @@ class SubmissionManager:
     """Validates submissions, queues their compilation and adds their processes.
 
     Args:
-        payers: the funding services.
         batches: receives the submitted batches.
         catalog: the resources that processes may refer to.
         resources: loads the rewards and models that submissions define.
@@ -128,8 +128,6 @@ class SubmissionManager:
         exited_names: names of exited processes.
         release_name: stops resolving a name to its exited process.
         record_exit: adds a process to the exited ones.
-        publish: publishes a process event.
-        respond: sends the response to a request.
     """
 
     def __init__(
@@ -175,13 +173,13 @@ class SubmissionManager:
         self._pending: dict[int, _PendingSubmission] = {}
         self._reserved: set[str] = set()
         """Names of processes that are being admitted."""
-        self._withheld: set[str] = set()
-        self._submitted = 0
+        self._withheld: set[str] = set()  # Those of them that must not start; see `withhold`.
+        self._submitted = 0  # The latest key of `_pending`.
         ids = sorted(persistent.ids.load().items(), key=lambda item: item[1].number)
         self._ids: OrderedDict[str, list[str]] = OrderedDict((key, row.names) for key, row in ids)
         self._last_id = ids[-1][1].number if ids else 0
         self._names = NameGenerator(exited_names)
-        self._recovered: dict[int, ProcessRow] = {}
+        self._recovered: dict[int, ProcessRow] = {}  # Still compiling, by their previous number.
         self._previous_pids: Mapping[int, int] = {}
         engine.listeners.on_bound = self._save
         engine.placement.on_workload_changed = self._save
@@ -524,7 +522,7 @@ class SubmissionManager:
         if pending.request.grant:
             self._payers.grants.check(pending.request.grant, pending.processes, compiled.admitted)
         processes = list(pending.processes)
-        if pending.previous_number is None:
+        if pending.previous_number is None:  # A recovered job has its accounts and sponsors.
             check_ports(processes)
             work, loaded = pending.request, compiled.resources or LoadedResources()
             processes = with_unique_rewards(work)

@@ -172,6 +172,7 @@ def _check_image(process: AssignedJob) -> None:
 
 
 def _copies(process: JobRequest) -> int:
+    """Returns how many of a job's VMs can run at once, which is several only for a batch."""
     return min(process.count, process.parallel or 1)
 
 

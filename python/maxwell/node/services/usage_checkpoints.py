@@ -54,12 +54,12 @@ margin.
 
 @dataclass
 class _Replica:
-    """Tracks which usage checkpoints of a process were sent to and confirmed by the cluster."""
+    """The versions of a process's *checkpoints*, the copies of its usage in the cluster."""
 
     sent: int = 0
-    required: int = 0
+    required: int = 0  # Its calls wait until `confirmed` has reached this.
     confirmed: int = 0
-    due_ns: int = 0
+    due_ns: int = 0  # When `epoch` may send the next one.
     covered: Amount = NOTHING
     """The model usage in the latest checkpoint."""
 
@@ -69,7 +69,6 @@ class Checkpoints(UsageStore):
 
     Args:
         send: passes a checkpoint to the API process, which writes it to the cluster store.
-        state: the state directory.
 
     Attributes:
         is_member: whether the node is in a cluster, which keeps its daily usage if it is lost.
@@ -97,7 +96,7 @@ class Checkpoints(UsageStore):
 
     def save(self, entry: ProcessEntry, *, is_reservation: bool, is_refund: bool = False) -> None:
         """Records the usage of a process, including the reservations of its calls in flight."""
-        if (job := entry.owner) is not None and job.exit_status is None:
+        if (job := entry.owner) is not None and job.exit_status is None:  # It is a job's sandbox.
             self.save(job, is_reservation=is_reservation, is_refund=is_refund)
         if (batch := entry.config.cluster_batch) and not entry.config.home_node:
             bill = total(entry.bill.worst_case + entry.sandboxes.bill(is_worst_case=True).models)
@@ -107,7 +106,8 @@ class Checkpoints(UsageStore):
             self._persistent.save_process_later(entry, self._engine.clock, is_binding=False)
             self._engine.journal.flush()
             return
-        # Either of the first two is written when `is_committed` or a message to a client needs it.
+        # From cheapest to dearest: the redo log, a commit once `is_committed` or a message to a
+        # client needs one, and a commit before any further message.
         if (is_reservation or is_refund) and is_limited and self._fits_redo_log(entry):
             self._persistent.save_calls_later(entry, self._engine.clock)
         elif is_reservation or (is_refund and is_limited):
@@ -123,7 +123,7 @@ class Checkpoints(UsageStore):
             replica = self._replicas.get(entry.number)
             if replica is None or not self._is_covered(entry, replica):
                 self._replicate(entry, is_required=is_reservation and is_awaited)
-            elif is_reservation and is_awaited:
+            elif is_reservation and is_awaited:  # The checkpoint that covers it may be unconfirmed.
                 replica.required = replica.sent
 
     def on_lease(self, job: ProcessEntry) -> None:

@@ -29,9 +29,6 @@ _log = logging.getLogger(__name__)
 class VmSuspender:
     """Writes VMs to disk, and records those that the next boot continues.
 
-    Args:
-        state: the state directory.
-
     Attributes:
         preserved: the VMs that shutdown has stored. Their accounts and files are still in use.
     """
