@@ -1,7 +1,8 @@
 """RPC messages for the batches and credit reservations of cluster jobs.
 
 In these messages, `home` is empty for this node's own accounts, and otherwise names the node whose
-accounts this node has adopted.
+accounts this node has adopted. A reservation has a *share* of credits for each attempt on another
+node, and a field named `grant` is the ID of such a share.
 """
 
 from __future__ import annotations

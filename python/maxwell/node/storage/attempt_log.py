@@ -1,4 +1,7 @@
-"""The limits of a log that holds an answer. Each output has its own, so none displaces another."""
+"""Limits the log of a job whose standard output is its *answer*, as for a judged job or a task.
+
+The answer, stderr and the judge's output each have their own limit, so none displaces another.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,7 @@ class OutputEnds:
 
     def __init__(self) -> None:
         self._room_bytes = FIRST_BYTES_MAX
-        self._held_bytes = 0
+        self._held_bytes = 0  # All output after the beginning. `_end` keeps only the last of it.
         self._end = bytearray()
 
     def add(self, data: bytes) -> bytes:

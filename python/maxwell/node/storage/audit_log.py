@@ -5,6 +5,8 @@ then copied to segment files (`maxwell.records.segments`). `maxwell audit` verif
 
 Here a *batch* is a group of events and receipts under one signature, not a batch of tasks. The
 *outbox* holds the committed batches until they are in a file. A process's receipts form a *chain*.
+A *segment* is a numbered directory of log files, which a signed *seal* closes. Each signature
+covers the hash of the previous one, so a loss of batches is stated as a *gap*.
 """
 
 from __future__ import annotations
@@ -134,7 +136,7 @@ class AuditLog(Accounting):
         self._backlog_bytes = backlog_bytes
         self._positions = store.table("records", LogPosition)
         chains = store.table("lives", ChainRow)
-        position = self._positions.load().get(0) or LogPosition()
+        position = self._positions.load().get(0) or LogPosition()  # Where the log ends.
         self._files = files or SegmentFiles(directory)
         chunks = store.table("outbox", LogChunk, block_bytes=_CHUNK_BLOCK_BYTES)
         self._outbox = Outbox(chunks, self._files, self._warn, executor=executor)
@@ -149,13 +151,13 @@ class AuditLog(Accounting):
             version=__version__,
             has_score=has_score,
         )
-        self._digest = sha256()
+        self._digest = sha256()  # Of all signed events in the current segment.
         self._batch = LogChunk(segment=0, events_at=0, receipts_at=0)
         self._key = 0
-        """Key of the current batch in the queue of unwritten records; 0 if the batch is empty."""
+        """Key of the current batch in the outbox; 0 if the batch is empty."""
         self._bytes = 0
         """Size of the events in the current batch."""
-        self._settled_ns = 0
+        self._settled_ns = 0  # When the running processes last got receipts.
         self._dropped = 0
         """Number of batches dropped since the last successful write."""
         self._clock.advance_timestamps(position.t_ns)
@@ -163,12 +165,12 @@ class AuditLog(Accounting):
         self._results = ResultSigner(store, signer, position) if has_score else None
 
     def protect(self, redo: RedoLog) -> None:
-        """See `ResultSigner`."""
+        """Authenticates the redo log's records, if the node belongs to a run."""
         if self._results is not None:
             self._results.protect(redo)
 
     def on_log_extended(self, pid: int) -> None:
-        """See `ResultSigner`."""
+        """Has a run's node sign an exited process's log again."""
         if self._results is not None:
             self._results.on_log_extended(pid)
 

@@ -1,7 +1,8 @@
 """Stores what a VM needs to continue after a restart of the daemon.
 
 The checkpoint is a directory in the state directory. The process's row in the database refers to
-it, and has the balance and the bill so far.
+it, and has the balance and the bill so far. That part is the *continuation*, with which a judge
+also takes over from its command.
 """
 
 from __future__ import annotations

@@ -58,6 +58,5 @@ class CursorStore:
             del self._active[f"{number}/{index}"]
 
     def delete(self, number: int, config: ProcessConfig, cursor: BatchCursor) -> None:
-        """Deletes a cursor and its active indexes."""
         self.deactivate(number, config, cursor.active)
         del self._cursors[number]

@@ -504,7 +504,7 @@ class Store:
 
     def _write_changes(self) -> int:
         """Runs the transaction, making room for it on a full disk. Returns the number of rows."""
-        execute, piece_bytes = self._connection.execute, 0
+        execute, piece_bytes = self._connection.execute, 0  # The first retry takes no reserve.
         while True:
             try:
                 execute("BEGIN IMMEDIATE")

@@ -60,7 +60,7 @@ class DiskReserve:
             return  # The next commit reports a failing disk.
         size = self._size_bytes = reserve_bytes(disk.f_blocks * disk.f_frsize)
         free = (disk.f_bavail if os.geteuid() else disk.f_bfree) * disk.f_frsize
-        missing = max(0, size - self._held_bytes())
+        missing = max(0, size - self._held_bytes())  # What commits have taken from the reserve.
         needed = missing + size // 2 if missing or self.is_full else size // 4
         has_inodes = bool(disk.f_favail or not disk.f_files)
         self.is_full = free < needed or not has_inodes

@@ -77,7 +77,7 @@ class ExitHistory:
         for pid, exited in stored.items():
             if not exited.exited_ns:  # Lost in a crash, or stored by an earlier release.
                 stored[pid] = self._table[pid] = replace(exited, exited_ns=self._clock.steady_ns())
-        self._unarchived = stored
+        self._unarchived = stored  # The records that the archive lacks, or has in an older form.
         self.recent: Final = OrderedDict(sorted(stored.items(), key=lambda row: row[1].exited_ns))
         self.recent_names: Final = {exited.process.name: pid for pid, exited in stored.items()}
         self._store = persistent.store

@@ -55,7 +55,7 @@ class InterruptedCall(msgspec.Struct, frozen=True):
 
     def resolved(self, settled: CallRecord) -> Amount:
         """Returns by how much a settlement lowers `charged`. It may lack the usage too."""
-        if settled.counted:
+        if settled.counted:  # The usage is known, so nothing stays unconfirmed.
             return self.charged
         return Amount(
             self.refund_credits(settled), self.charged.cost_microusd - settled.used.cost_microusd

@@ -137,7 +137,7 @@ def recover(persistent: PersistentState, meters: MeterFiles, state: Path) -> Rec
     paid_before = {pid: lease.lease.requests_paid for pid, lease in leases.items()}
     _charge_calls_in_flight(ledger, leases, rows)
     returned = {pid: _close(ledger, pid, slots_of[pid], gpus[pid], warnings) for pid in leases}
-    ledger.charge_lost()
+    ledger.charge_lost()  # Any other reservation is charged in full.
     ended_s = persistent.store.written_s
     notes, paused = _recover_vms(leases, rows, state, record_prefix(meters.path(last.boot)))
     warnings += [f"{rows[leases[pid].number].config.name}: {note}" for pid, note in notes.items()]
@@ -475,6 +475,7 @@ def lost_receipt_values(
     if last is not None and REPLIES.key in last.figures:
         values[REPLIES.key] = last.figures[REPLIES.key]
     energy = values[ENERGY.key]
+    # Its fields are 1, the total; 2, the part that was not paid for; and 3, the uncertainty.
     uncollected = max(int(energy[2]), 0 if slot is None else slot.uncollected_uj)
     if record is not None and record.gpu is not None:
         values[GPU.key] = gpu_section(record.gpu)

@@ -96,9 +96,9 @@ class ResultSigner:
         for _, message in store.rows(STATEMENT_TABLE):
             self._committed = read_result_statement(message, signer.public_key, what="the results")
         self._next = ResultStatement(signed_unix_ns=0, maxwell=__version__)
-        self._new_history: bytes | None = None
+        self._new_history: bytes | None = None  # The run's history file, until a commit has it.
         self._late_usage = usage_files(store.path.with_name(LATE_USAGE_DIR))
-        self._extended: set[int] = set()
+        self._extended: set[int] = set()  # The processes whose logs must be signed again.
         self._unflushed_directories: set[Path] = set()
         store.before_commit = self._sign
         store.after_commit(self._on_commit)

@@ -82,4 +82,4 @@ def _ensure_private_directory(directory: Path) -> bool:
         status = directory.lstat()
     except OSError:
         return False
-    return status.st_uid == os.getuid() and status.st_mode & 0o170077 == 0o040000
+    return status.st_uid == os.getuid() and status.st_mode & 0o170077 == 0o040000  # drwx------

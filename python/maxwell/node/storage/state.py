@@ -110,7 +110,7 @@ class ProcessRow(msgspec.Struct, frozen=True):
     folder: Path
     """Base directory for relative paths."""
     restarts: int = 0
-    taken_in_s: float = 0.0
+    taken_in_s: float = 0.0  # When the job was registered, as Unix time.
     due_s: float = 0.0
     """Earliest start time, as Unix time."""
     is_attached: bool = False
@@ -219,7 +219,7 @@ class RemoteCallsRow(msgspec.Struct, frozen=True, omit_defaults=True):
     version: int = 0
     """The version of the report that last changed the row."""
     used: CallUsage = CallUsage()
-    held: Amount = NOTHING
+    held: Amount = NOTHING  # What its calls in flight and its lease hold of the payer's funds.
     in_flight: int = 0
     lost_day: int | None = None
     """The day on which the calls in flight were charged as unconfirmed, if they were."""
@@ -324,10 +324,10 @@ class PersistentState:
         """The processes for the next redo record."""
         self._may_redo = True
         """Whether redo records can describe all the calls since the last commit."""
-        self._is_unsaved_binding = False
-        self._unsaved: dict[int, tuple[ProcessEntry, RunClock]] = {}
-        self._written_s = 0.0
-        self._needs_retry = False
+        self._is_unsaved_binding = False  # Whether `_unsaved` must be committed before a message.
+        self._unsaved: dict[int, tuple[ProcessEntry, RunClock]] = {}  # Staged at the next commit.
+        self._written_s = 0.0  # The time of the last commit.
+        self._needs_retry = False  # Whether the last commit or redo record has failed.
 
     def commit_boot(self, boot_record: BootRecord, ledger: Ledger) -> None:
         """Commits the boot record and the recovered ledger together; see `Store.commit`."""

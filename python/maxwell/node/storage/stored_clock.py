@@ -39,7 +39,7 @@ class StoredClock:
             state = ClockState.at(int(written_s * NS_PER_S))
         self.clock: Final = NodeClock(store.clock, state)
         self._saved_ns = 0
-        self._pending_s = 0
+        self._pending_s = 0  # A step of the system clock that the node's date has yet to follow.
 
     def stage(self) -> int:
         """Stages the clock for the next commit, and returns the seconds by which its date jumped.

@@ -77,7 +77,7 @@ class UsageTracker:
         """The part of `days` that came from other nodes' bills."""
         self._billed = self.billed.load()
         self.grants: Mapping[str, GrantRow] = {}
-        self._open = store.table(_OPEN_TABLE, Used)
+        self._open = store.table(_OPEN_TABLE, Used)  # The stored copy of `_active_usage`.
         self._active_usage: dict[str, Used] = {}
         """Usage already counted for active processes, by account."""
         self._counted: dict[int, Counters] = {}
@@ -89,7 +89,7 @@ class UsageTracker:
             self._accounts.setdefault(day, set()).add(account)
         self.since_start: dict[str, Used] = {}
         self._today: date | None = None
-        self._rows: dict[str, UsageRow] = {}
+        self._rows: dict[str, UsageRow] = {}  # Today's rows, by account.
         self._sampled_ns = 0
         self._roll_over_day()
 
