@@ -55,7 +55,7 @@ def _changes(
     name: str, known: TaskList, given: TaskList, correctable: list[str], *, is_exact: bool
 ) -> tuple[int, list[list[str]]]:
     """Returns the length of a batch's next list, and the rows that the engine must store."""
-    numbers = omitted_numbers(known, given)
+    numbers = omitted_numbers(known, given)  # The position of a generated `id` column, or None.
     whole = known if numbers is None else without_column(known, numbers)
     if correctable:
         whole = corrected_list(name, whole, given, correctable, is_exact=is_exact)

@@ -84,7 +84,7 @@ class E2bListenerConfig(msgspec.Struct, frozen=True):
 class ApiProcessConfig(msgspec.Struct, frozen=True):
     """File descriptors and settings that the engine passes to the API process."""
 
-    link: int
+    link: int  # File descriptor of the channel to the engine.
     socket: int
     """File descriptor of the Unix socket listener."""
     logs: str

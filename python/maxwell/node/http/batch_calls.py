@@ -62,8 +62,8 @@ class BatchCalls:
         assert batch.batch, "BUG: not a batch"
         count = batch.batch.count
         has_refusals = any(model.refused for model in batch.models)
-        listed: set[int] = set()
-        sent: dict[int, set[int]] = {}
+        listed: set[int] = set()  # With `follow`, the ended tasks that were sent in full.
+        sent: dict[int, set[int]] = {}  # For each other task, the hashes of the items sent.
         while True:
             received, is_running = 0, False
             async for task in self._tasks(must_read=follow):
@@ -183,7 +183,7 @@ class BatchCalls:
         job, is_active = unqualified_name(name), result.outcome == "active"
         if not (result.attempts or is_active):
             return [], []
-        earlier, status = result.pids, await self.status(name)
+        earlier, status = result.pids, await self.status(name)  # `status` is of its latest job.
         counted = 0  # The attempts of the latest job that the result includes.
         if status is not None and _ends_with(result, status):
             earlier, counted = earlier[: -len(status.attempts.pids) - 1], status.restarts + 1

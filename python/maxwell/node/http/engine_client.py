@@ -165,7 +165,7 @@ class EngineClient:
         self._feeds: dict[EventQueue, None] = {}
         self._encode = msgspec.json.Encoder().encode
         self._will_flush = False
-        self._is_full = False
+        self._is_full = False  # Whether the socket is full, so that a writer is registered.
         self.ended: Final = asyncio.Event()
         self.awaits_delivery: Final = asyncio.Event()
         self._loop.add_reader(channel.fileno(), self._read)
@@ -249,7 +249,6 @@ class EngineClient:
         return watch.process.pid != exited.pid
 
     def unwatch(self, watch: ProcessWatch) -> None:
-        """Cancels a process watch."""
         pid = watch.process.pid
         watches = self._watches.get(pid, {})
         watches.pop(watch, None)

@@ -1,4 +1,4 @@
-"""HTTP handlers that translate API requests into engine requests."""
+"""HTTP handlers that translate API requests into engine requests. A cluster subclasses them."""
 
 from __future__ import annotations
 
@@ -188,7 +188,6 @@ class Handlers:
         return json_response(api.Upload(digest=digest, bytes=found or 0, is_here=found is not None))
 
     async def take_upload(self, request: Request) -> Response:
-        """Stores an uploaded file."""
         await self._check_holder()
         digest = _digest(request)
         size = await receive_upload(request, self._client_uploads(), digest)
@@ -555,7 +554,6 @@ class Handlers:
         return Response(self._description, media_type=JSON_TYPE)
 
     async def page(self, request: Request) -> Response:
-        """Serves the web UI."""
         return self._page
 
     @cached_property

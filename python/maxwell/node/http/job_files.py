@@ -39,8 +39,8 @@ _NAMESPACE: Final = "user."
 
 
 class _Actor(NamedTuple):
-    user: str
-    owner: str
+    user: str  # The operation runs as this user.
+    owner: str  # Or else it runs as root, and this user owns what it creates.
 
 
 class FileService:

@@ -36,7 +36,7 @@ def secret_of(node_token: str) -> bytes:
 def new_key(terms: KeyTerms, secret: bytes) -> str:
     """Returns a key that `secret` opens."""
     fields = msgspec.structs.astuple(terms)
-    if not terms.discounts:  # A key that was issued without this field must be issued again.
+    if not terms.discounts:  # Equal terms must give the key that they gave before this field.
         fields = fields[:-1]
     return _encrypt(msgspec.msgpack.encode(fields), secret)
 

@@ -1,4 +1,9 @@
-"""Validates HTTP request bodies and converts them to engine requests."""
+"""Validates HTTP request bodies and converts them to engine requests.
+
+`read_submission` reads a batch's task list, checks the options and links the uploads. Then
+`_read_processes` parses the fleet file, or the single `process` as if it were one. With `carry`, a
+cluster may copy the job's directory to another node. A `directory` is an uploaded archive.
+"""
 
 from __future__ import annotations
 
