@@ -5,8 +5,11 @@ or `default` pays for, and the job's label holds all that the endpoint knows abo
 `node.services.sandbox_owners` ties it to the job that created it, whose bill and limits then
 include it (`engine.core.owned_sandboxes`).
 
-`template_store` keeps a template in the image cache until its sandbox starts, `recipes` records
-its build, and `build_clients` detects a client whose own sandboxes block its build.
+`template_store` keeps a template in the image cache until its sandbox starts, `recipes` records its
+build, and `build_clients` detects a client whose own sandboxes block its build.
 
 A job's sandbox has its own model key, and also accepts those of the job and its judge.
+
+A *template* is the VM image from which sandboxes start. *Control* requests carry an API key, and
+manage sandboxes and templates. *Guest* requests carry one sandbox's token, and go into it.
 """

@@ -1,4 +1,9 @@
-"""Watches the client of a running build, which may end, or hold the room that the build needs."""
+"""Watches the client of a running build, which may end, or hold the room that the build needs.
+
+A build may wait for room in the image cache, which cannot evict the images that sandboxes use. If
+the client keeps its sandboxes and only waits for the build, their images are *claimed* as stalled,
+so that nothing waits for them.
+"""
 
 from __future__ import annotations
 

@@ -173,7 +173,7 @@ class Builder:
                 await self._templates.boot(image, build.log)
 
         build.step = _FINALIZE
-        if not tasks and not definition.force:
+        if not tasks and not definition.force:  # Look for an image that is already equal.
             wanted = metadata().template
             for image in await in_background(work.images.list):
                 if image.template == wanted and await self._templates.leases.take(
@@ -219,7 +219,7 @@ class Builder:
             group_ends = {group[-1].number: group for group in _groups(tasks)}
             for index, task in enumerate(tasks):
                 for later in filter(None, (x.action.files_hash for x in tasks[index:])):
-                    await self._uploads.has(info.grant_id, later)
+                    await self._uploads.has(info.grant_id, later)  # This postpones its expiry.
                 work.begin(task)
                 try:
                     await self._run_task(work, sandbox, task.action)
@@ -416,6 +416,6 @@ def _directory_layer(tree: LayeredTree, text: str, owner: Account) -> bytes:
 def _directory_header(member: tarfile.TarInfo) -> bytes:
     """Encodes a directory as the agent does. `tarfile` would add a slash to its name."""
     header = bytearray(member.tobuf(tarfile.GNU_FORMAT))
-    header[148:157] = b" " * 8 + tarfile.DIRTYPE
+    header[148:157] = b" " * 8 + tarfile.DIRTYPE  # The checksum, blank while summing, and the type.
     header[148:155] = b"%06o\0" % sum(header)
     return bytes(header)

@@ -177,7 +177,7 @@ class Builds:
             build.recipe = recipe
             self.start(build, caller if may_build else self._operator, recipe.definition, caller)
         await build.ended.wait()
-        if shared and shared.is_abandoned:
+        if shared and shared.is_abandoned:  # Another client began it and left, so start again.
             await self._restore(text, caller)
         elif build.error:
             message = f"template {text[:200]!r} was evicted, and its build failed: {build.error}"

@@ -123,7 +123,7 @@ class Callers:
         if not ((name := request.path_params.get("id")) and (job or connects)):
             return
         sandbox = await find_sandbox(caller.node, name)
-        is_left = sandbox.settings.stays and not sandbox.settings.owner
+        is_left = sandbox.settings.stays and not sandbox.settings.owner  # It has outlived a job.
         if is_left and (connects or (job and not job.is_trusted)):
             await self._use(
                 job, qualified_name(name, sandbox.grant_id) if sandbox.grant_id else name

@@ -1,4 +1,4 @@
-"""Receives the changes to a sandbox's files as a layer."""
+"""Receives the changes to a sandbox's files as a layer: a tar archive to put over its image."""
 
 from __future__ import annotations
 

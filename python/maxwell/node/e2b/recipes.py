@@ -1,4 +1,7 @@
-"""Decides whether a template may be evicted, and records how to build it again."""
+"""Decides whether a template may be evicted, and records how to build it again.
+
+A *cached* image may be evicted. Its *origin* stays behind, with the recipe if there is one.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Runs the executions of a context in order, and replaces its kernel when that ends."""
+"""Runs the executions of a context in order, and replaces its kernel when that ends.
+
+A *context* is one notebook's state. Its *kernel* is the IPython process that runs its code.
+"""
 
 from __future__ import annotations
 

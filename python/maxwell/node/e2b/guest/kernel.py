@@ -25,6 +25,7 @@ class Kernel:
         self._events = open(events, "wb")  # noqa: SIM115
         self._pid = os.getpid()
         self._lock = threading.RLock()
+        # While it `_is_writing`, an interrupt only sets `_is_interrupted`, and `_emit` raises it.
         self._is_running = self._is_writing = self._is_interrupted = False
         self._shell = Shell.create(self._emit)
 
