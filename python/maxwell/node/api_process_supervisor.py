@@ -63,7 +63,6 @@ class ApiProcess:
     """Supervises the API process, which serves clients and reaches the engine over `channel`.
 
     Args:
-        state: the state directory.
         listeners: the TCP listeners, a loopback port for the web UI, or None for no TCP listener.
         cluster: cluster settings, in the format of `maxwell.cluster.core.config.ClusterConfig`.
 

@@ -65,14 +65,14 @@ class DaemonLoop:
         self._stores = stores
         self._clock = engine.clock.source
         self._next_epoch_ns = engine.clock.start_ns + EPOCH_NS
-        self._was_idle = False
+        self._was_idle = False  # Whether the node was idle when the current wait began.
         self._needs_poll = False
         """Whether something other than input and the end of the epoch needs the next step."""
-        self._drain_deadline_ns: int | None = None
+        self._drain_deadline_ns: int | None = None  # Set once the shutdown has begun.
         self._kill_deadline_ns: int | None = None
-        self._tried_s = 0.0
+        self._tried_s = 0.0  # When a commit last failed.
         self._has_announced_replies = False
-        self._notice_due_ns = 0
+        self._notice_due_ns = 0  # When a shutdown announces that it waits for model replies.
         engine.commit = lambda: self._commit(force=True)
 
     def wait_s(self) -> float:
@@ -80,7 +80,7 @@ class DaemonLoop:
         self._was_idle = self.services.idle.is_idle
         if (calls := self.engine.model_calls) is not None:
             is_eager = self._was_idle or calls.scheduler.awaits_settlements
-            calls.gateway_process.set_patient(not is_eager)
+            calls.gateway_process.set_patient(not is_eager)  # If so, only urgent messages wake it.
         self._needs_poll = self.services.batches.starts.needs_poll
         if self._needs_poll:
             return 0
@@ -101,18 +101,18 @@ class DaemonLoop:
         engine, services, api_process = self.engine, self.services, self.api_process
         cells, persistent = engine.cell_pool, self._stores.persistent
         engine.wait(wait_s)
-        is_brief = self._serve_one_source()
-        is_epoch_over = not is_brief and self._serve_everything()
+        took_shortcut = self._serve_one_source()
+        is_epoch_over = not took_shortcut and self._serve_everything()
         services.ledgers.poll()
-        if is_brief and not (api_process.channel.has_urgent or persistent.needs_commit):
+        if took_shortcut and not (api_process.channel.has_urgent or persistent.needs_commit):
             cells.flush()
             return  # The rest can wait for the end of the epoch.
         # Waking the API process for each event of a batch would slow down short jobs.
         is_sending = api_process.channel.has_urgent or is_epoch_over or services.idle.is_idle
         if self._commit(force=is_sending and not persistent.prepare_messages()):
-            cells.flush()
+            cells.flush()  # All that these messages reveal is now stored.
             if is_sending or api_process.channel.has_urgent:
-                api_process.channel.release()
+                api_process.channel.release()  # The channel holds all messages until now.
         api_process.flush()
         self._stores.store.scrub_if_due()  # After the messages, which must not wait for it.
         api_process.sweep_uploads(services.processes)

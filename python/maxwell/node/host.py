@@ -43,7 +43,6 @@ class DaemonHost:
     jobs: JobRuntime = JobRuntime()
 
     def memory_bytes(self) -> int:
-        """Returns the size of the machine's memory."""
         return physical_memory_bytes()
 
     def available_memory_bytes(self) -> int:

@@ -64,7 +64,6 @@ class Daemon:
     Args:
         config: node settings. Without a power cap or budget, the cap is the full-load power, and
             the income also covers the rent of a full machine.
-        state: the state directory.
         file_config: the remaining sections of the node's configuration file.
         listeners: the TCP listeners, a loopback port for the web UI, or None for no TCP listener.
         on_ready: called with the web UI's URL once the daemon accepts requests.
@@ -119,7 +118,7 @@ class Daemon:
         self._notifier.extend_timeout(START_TIMEOUT_S, "starting")
         model = host.jobs.energy_model(config, on_measure)
         full_mw = model.idle_power_mw + config.cells * model.core_power_mw
-        self._rent_mw = 0
+        self._rent_mw = 0  # Extra income that pays the rent, under the default cap only.
         if config.power_mw is None and config.budget_uj is None:
             config = msgspec.structs.replace(config, power_mw=full_mw)
             # Rounded up. A credit per millisecond is a milliwatt.
@@ -162,7 +161,7 @@ class Daemon:
                 self._notifier.ready()
                 while not loop.is_drained:
                     if self._state.is_of_run and not is_same_file(self._state.database, database):
-                        self._stopping = True  # Nothing that it pays for from now on could be kept.
+                        self._stopping = True  # Its database is gone, so no result could be kept.
                     if self._stopping:
                         wakeup.take()
                         drain()

@@ -60,8 +60,6 @@ def open_and_recover(
 
     Args:
         stack: closes the opened resources.
-        state: the state directory.
-        host: the machine.
         opening_uj: opening balance, minted on the first boot only.
         budget_uj: the `--budget` value, a total over all boots. Only the part that earlier boots
             have not minted is added to the default account.
