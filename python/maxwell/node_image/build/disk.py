@@ -77,7 +77,7 @@ def write_image(
 def check_updatable(path: Path, image: int, size_bytes: int | None) -> tuple[Partition, Partition]:
     """Returns the boot and root partitions of an image that can be updated."""
     partitions = read_partitions(image)
-    boot, root = partitions.get(BOOT_LABEL), partitions.get(ROOT_LABEL)
+    boot, root = partitions.get(BOOT_LABEL), partitions.get(ROOT_LABEL)  # `sum` of one is its end.
     old_bytes = os.fstat(image).st_size
     if boot is None or root is None or sum(boot) > root.offset_bytes:
         raise VmError(

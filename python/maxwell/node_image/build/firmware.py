@@ -28,7 +28,7 @@ _CPIO_HEADER_BYTES: Final = 110
 def early_files(initrd: bytes) -> dict[str, bytes]:
     """Returns the files in the uncompressed archives at the start of an initramfs."""
     files: dict[str, bytes] = {}
-    at = 0
+    at = 0  # A cpio header has a file's size at byte 54, and its name's size at 94, in hexadecimal.
     while initrd.startswith(_CPIO_MAGIC, at):
         size, name_size = (int(initrd[at + field : at + field + 8], 16) for field in (54, 94))
         at += _CPIO_HEADER_BYTES

@@ -1,4 +1,4 @@
-"""Remembers a node's settings, for the boots at which its configuration file is damaged."""
+"""Remembers a node's settings, so that a damaged file cannot silently drop its cap or cluster."""
 
 from __future__ import annotations
 

@@ -34,7 +34,6 @@ def launch(layout: Layout, up: Callable[[Sequence[str]], object]) -> None:
     systemd makes, uses the freezer.
 
     Args:
-        layout: the image's paths.
         up: runs `maxwell up` with the given arguments, and raises its errors.
     """
     may_fall_back = False

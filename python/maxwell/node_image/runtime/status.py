@@ -76,7 +76,6 @@ class StatusPoller:
         self._unjoined_polls = 0
 
     def poll(self) -> Status:
-        """Returns the current status."""
         layout = self._layout
         settings = read_record(layout.settings, Settings)
         node = None if settings is None else self._ask_node()

@@ -24,7 +24,6 @@ def status_lines(status: Status, *, with_usage: bool) -> list[str]:
     """Returns the status as lines without control characters.
 
     Args:
-        status: the node's status.
         with_usage: whether to include the figures that change continuously.
     """
     settings = status.settings

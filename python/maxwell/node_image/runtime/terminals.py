@@ -33,7 +33,7 @@ class Terminal:
     def __init__(self, path: Path, speed: int | None = None) -> None:
         self._descriptor = os.open(path, os.O_RDWR | os.O_NOCTTY | os.O_NONBLOCK | os.O_CLOEXEC)
         try:
-            modes = termios.tcgetattr(self._descriptor)
+            modes = termios.tcgetattr(self._descriptor)  # iflag, oflag, cflag, lflag and speeds
             modes[0] = modes[0] & ~termios.IXON | termios.ICRNL  # Ctrl-S must not stop output.
             modes[1] |= termios.OPOST | termios.ONLCR
             modes[2] |= termios.CLOCAL | termios.CREAD
@@ -46,11 +46,9 @@ class Terminal:
             raise OSError(*error.args) from error
 
     def fileno(self) -> int:
-        """Returns the file descriptor."""
         return self._descriptor
 
     def close(self) -> None:
-        """Closes the device."""
         os.close(self._descriptor)
 
     def _write(self, text: str) -> bool:
