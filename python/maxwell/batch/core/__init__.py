@@ -13,11 +13,14 @@ and its judge. A driver calls `batch.Batch`, which takes each task through these
 4. `cursor` and `scores` count the result. `stop_rules`, `crash_stops` and `judge_checks` cancel the
    rest if they could not succeed.
 
-`rerun_plan` resumes or retries a finished batch. `cluster_exits`, `node_tallies` and
-`charges` apply only to jobs that a cluster runs.
+A *run* lasts from a submission, `resume` or `retry` until the batch ends. A task's *turn* is its
+place in the order of starts. An attempt with a verdict uses up the task's *try* on its step.
+`rerun_plan` resumes or retries a finished batch. `cluster_exits`, `node_tallies` and `charges`
+apply only to jobs that a cluster runs.
 
 An attempt's *work* is stored apart from its verdict (`records.judging`). While work awaits a
-verdict, the task's next job runs only the judge. `continuations` chooses the recorded replies that
-a repeat reuses, `versions` notices a changed agent or judge, `task_needs` estimates a task's memory
-and CPU time, and `verdicts` also names the limit that stopped an attempt.
+verdict, it is the result's `judged_next`, and the task's next job runs only the judge.
+`continuations` chooses the recorded replies that a repeat reuses, `versions` notices a changed
+agent or judge, `task_needs` estimates a task's memory and CPU time, and `verdicts` also names the
+limit that stopped an attempt.
 """

@@ -1,6 +1,7 @@
 """Orders a batch's queued jobs: judges of finished attempts, then attempts. Repeats are delayed.
 
-A job that must run alone comes last, so that the other tasks never wait for the batch to empty.
+A task that the host has repeatedly killed for lack of memory must run alone. It comes last, so that
+the other tasks never wait for the batch to empty.
 """
 
 from __future__ import annotations
@@ -182,7 +183,6 @@ class Agenda:
             self._attempts.finish(index)
 
     def finish(self, index: int, result: TaskResult) -> None:
-        """Records the end of a task's job."""
         if index in self._running_judges:
             self._running_judges.remove(index)
         else:

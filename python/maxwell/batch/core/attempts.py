@@ -2,7 +2,9 @@
 
 An attempt's *work* is what its command has left for a judge. While work awaits a verdict, it is the
 result's `judged_next`, and the task's next job runs only the judge. If a provider or a shared limit
-denied the command a fair chance, the work has a *hindrance*, which replaces any rejection.
+denied the command a fair chance, the work has a *hindrance*, which replaces any rejection. A
+rejection after a crash is *withheld* until the program proves to work. A new judge *withdraws* the
+earlier verdict into `replaced`, and work that no judge will see is *abandoned*.
 """
 
 from __future__ import annotations
@@ -84,6 +86,7 @@ def _after_attempt(
             result_id=exited.result_id or "",
             node=exited.node or "",
             work=work,
+            # Declining after a model's reply uses up the try, unless the job was held up.
             is_discarded=has_declined and was_answered(exited) and not was_held_up(exited),
         )
         if _is_hindrance_to_blame(attempt, exited):

@@ -136,7 +136,6 @@ class Batch:
 
     @property
     def has_work(self) -> bool:
-        """Whether any task is queued or active."""
         return self.queued > 0 or bool(self.cursor.active)
 
     def result(self, index: int) -> TaskResult:
@@ -173,7 +172,7 @@ class Batch:
         if (
             cursor.cancellation is None
             or cursor.is_stopped_by_total
-            or cursor.paused_by == "holder"
+            or cursor.paused_by == "holder"  # The operator's pause may replace a grant holder's.
         ):
             cursor.cancel(_PAUSED)
             cursor.paused_by = author
@@ -429,7 +428,7 @@ class Batch:
                 self.revise(index, old, new, after_verdict(self.config, new))
 
     def _conclude_new_judge_check(self) -> bool:
-        """Ends the check once all of its jobs have ended. Returns whether it has just done so."""
+        """Ends the trial of a new judge on the kept attempts, once idle. Returns whether it did."""
         cursor = self.cursor
         if cursor.new_judge_check is None or not self._is_idle():
             return False

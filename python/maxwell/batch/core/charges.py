@@ -45,7 +45,7 @@ def apply_charges(results: TaskResults, cursor: BatchCursor, index: int) -> bool
     cursor.models = _changed_models(old_models, change)
     _change_totals(cursor, change)
 
-    if provisional := results.provisional(index):  # Its correction also takes this back.
+    if provisional := results.provisional(index):  # `correct` must also undo this change.
         removed = Bill((*old_models, *(one.negated() for one in cursor.models))).models()
         bill = Bill((*(one.negated() for one in removed), *provisional.counted.models))
         used_uj = provisional.counted.used_uj + change["energy_uj"]
@@ -137,7 +137,7 @@ def _split_change(
     """Divides a correction among the attempts, by position.
 
     The ledger does not name attempts. One of them gets the correction, and the others give up
-    the unconfirmed cost that it does not have.
+    the unconfirmed cost that the correction removes beyond that attempt's own.
     """
     misbilled = _misbilled_attempt(history, change["unconfirmed_microusd"])
     rest = dict(change)
@@ -175,12 +175,12 @@ def _changed_attempt(attempt: TaskAttempt, change: dict[str, int]) -> TaskAttemp
 def _changed_models(models: tuple[ModelBill, ...], change: dict[str, int]) -> tuple[ModelBill, ...]:
     """The ledger has no model names, so the bills with the most unconfirmed cost change first."""
     bills = list(models or [ModelBill(provider="", model=OTHERS)])
-    left = change
+    left = change  # The part of the change that no bill has absorbed yet.
     for position, bill in sorted(enumerate(bills), key=lambda item: -item[1].unconfirmed_microusd):
         sums = {key: getattr(bill, key) + amount for key, amount in left.items()}
         left = {key: min(0, amount) for key, amount in sums.items()}
-        unknown = max(1, bill.reserve_charged + sums["calls"] - bill.calls)
-        sums["reserve_charged"] = unknown if sums["unconfirmed_microusd"] > 0 else 0
+        unconfirmed_calls = max(1, bill.reserve_charged + sums["calls"] - bill.calls)
+        sums["reserve_charged"] = unconfirmed_calls if sums["unconfirmed_microusd"] > 0 else 0
         bills[position] = replace(bill, **{key: max(0, amount) for key, amount in sums.items()})
     changed = tuple(bills)
     if any(left.values()) and changed != models:

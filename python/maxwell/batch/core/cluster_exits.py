@@ -77,7 +77,7 @@ def _count_on_node(batch: Batch, exited: Process, used_nodes: list[str]) -> bool
 
 
 def _is_early(config: ProcessConfig, exited: Process) -> bool:
-    """Returns whether a job ended before a model answered it; if it may need none, in seconds."""
+    """Returns whether a job got no model reply and, unless it has a dollar limit, ended soon."""
     if was_answered(exited):
         return False
     return config.limits_cost or exited.age_ms < _EARLY_MS
@@ -120,7 +120,7 @@ def correct(batch: Batch, index: int, exited: Process | None) -> None:
         _unskip(batch, index, exited, result)
     elif result.outcome == "queued" or cursor.pick is not None:
         batch.reload_queue()
-    if cursor.curve:
+    if cursor.curve:  # Only a batch with a task list plots solved tasks against cost.
         cursor.add_curve_point(result.history[-1].step)
     if not cursor.provisional:
         cursor.refill_failed_indexes(
@@ -131,7 +131,7 @@ def correct(batch: Batch, index: int, exited: Process | None) -> None:
 
 
 def _unskip(batch: Batch, index: int, exited: Process, result: TaskResult) -> None:
-    """Returns a task to a retry that counts it in `BatchCursor.skipped`."""
+    """Queues a corrected task after `last_index`, which a retry of release 0.4.0 had skipped."""
     if result.outcome == "queued":
         batch.cursor.requeued -= 1
     else:

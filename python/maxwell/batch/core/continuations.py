@@ -46,7 +46,9 @@ def replayed_attempts(result: TaskResult, step: int) -> list[TaskAttempt]:
 
 
 def _before(result: TaskResult, number: int, step: int) -> Continuation:
+    """Returns the sources for attempt `number`: the interrupted attempts directly before it."""
     earlier = [one for one in result.history if one.number < number and one.step == step]
+    # A retry starts afresh at attempt `restarted_at`, and extra tries start at `first_extra`.
     first_number = result.restarted_at if result.restarted_at <= number else 0
 
     def is_continued(attempt: TaskAttempt) -> bool:

@@ -80,10 +80,10 @@ class CostSamples:
         self, ended: int, ended_microusd: int, running_microusd: int, left_microusd: int
     ) -> bool:
         """Returns whether the samples show that one more task and the running ones can finish."""
-        if (running := self.running) <= 1:
+        if (running := self.running) <= 1:  # `second_oldest` needs two; the caller has other rules.
             return False
         second_oldest = next(islice(self._running.values(), 1, None))
-        # Leaves out the tasks that started after `second_oldest`, and have already ended.
+        # Of the starts from `second_oldest` on, all but `running - 1` ended too soon to count.
         samples = ended - (self._starts + 1 - second_oldest - (running - 1))
         if samples < _SAMPLES_MIN or running >= _JOBS_PER_SQUARED_SAMPLE * samples**2:
             return False

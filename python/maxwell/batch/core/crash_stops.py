@@ -54,7 +54,7 @@ class CrashStops:
     def examine(
         self, index: int, before: TaskResult, result: TaskResult, exited: Process
     ) -> TaskResult:
-        """Takes in a job that has turned `before` into `result`, and may withhold its verdict."""
+        """Adds a job to each check for which it is evidence, and may withhold its verdict."""
         batch, judged = self._batch, before.judged_next
         if batch.template.tasks is None or not batch.results.is_recorded():
             return result
@@ -63,7 +63,7 @@ class CrashStops:
         earlier = judged or next((one for one in reversed(before.history) if one.pid), None)
         ran_to_its_end = attempt.work is not None and attempt.work.command.is_clean
         has_verdict = attempt.verdict != "interrupted"
-        has_lacked = exited.error_kind in ("variable", "file")
+        has_lacked = exited.error_kind in ("variable", "file")  # Its environment lacked one.
         tests_command = judged is None and (ran_to_its_end or has_verdict or has_lacked)
         if tests_command:
             crash = None if ran_to_its_end else command_crash(batch.config, exited)
@@ -88,7 +88,7 @@ class CrashStops:
         return key == JUDGE and not self._batch.cursor.has_judge_finished
 
     def _may_stop(self, index: int) -> bool:
-        """Returns False for the rows of the first of several tasks, which may be to blame."""
+        """Returns False for the first of several tasks, whose input may crash all of its rows."""
         cursor, rows = self._batch.cursor, len(self._variants)
         return (
             cursor.turn_of(index) > rows or (cursor.tasks_max or self._batch.config.count) <= rows

@@ -71,8 +71,8 @@ class BatchCursor(msgspec.Struct):
     """The model calls of the jobs that will not restart."""
     skipped: int = 0
     """The tasks after `last_index` that the retry in progress leaves out; see `old_batches`."""
-    earlier_successes: int = 0
-    failures_in_row: int = 0
+    earlier_successes: int = 0  # The part of `succeeded` that this run began with.
+    failures_in_row: int = 0  # `stop_rules` ends the batch if this gets too high.
     failures: dict[str, int] = {}
     """The number of failed jobs by reason."""
     delays_ns: dict[str, int] = {}
@@ -89,21 +89,21 @@ class BatchCursor(msgspec.Struct):
     """Empty unless the batch escalates."""
     requeued: int = 0
     """The tasks up to `last_index` that wait for another job."""
-    curve: tuple[CurvePoint, ...] = ()
-    nodes: dict[str, NodeTally] = {}
+    curve: tuple[CurvePoint, ...] = ()  # Solved tasks against cost, for the plot.
+    nodes: dict[str, NodeTally] = {}  # How its jobs have fared on each node of a cluster.
     silent: dict[int, str] = {}
-    """The node of each `provisional` job that may still be running, by index."""
+    """By index, each `provisional` job's node that is down, and so may still be running it."""
     has_charges: bool = False
     """Whether `TaskResults.charges` has every attempt, which only a portable batch records."""
     no_calls_warning: str = ""
-    """That of a failed job. It applies only if the batch ends without any model call."""
+    """A failed job's warning that it made no model call, shown only if no other job makes one."""
     is_stopped_by_total: bool | None = None
     """Whether `cancellation` is for a call that the total refused. Derived if not recorded."""
     position: int = 0
     """Grows whenever a job leaves the queue."""
     scores: Scores | None = None
     """None until they are counted from the results."""
-    earlier_failures: int = 0
+    earlier_failures: int = 0  # The part of `failed` that this run began with.
     tasks_max: int | None = None
     omitted: int = 0
     """The unfinished tasks that this run leaves out: after `index_max`, or stored as cancelled."""
@@ -116,7 +116,7 @@ class BatchCursor(msgspec.Struct):
     judge_error: RepeatedError = RepeatedError()
     crash_checks: dict[int, CrashCheck] = {}
     new_judge_check: NewJudgeCheck | None = None
-    """Until it is over, only judges run."""
+    """A new judge's verdicts on the kept attempts. Until it has seen all, only judges run."""
     is_judge_suspect: bool = False
     """Whether `crash_checks` or `new_judge_check` has stopped the batch because of its judge."""
     has_judge_finished: bool | None = None
@@ -124,7 +124,7 @@ class BatchCursor(msgspec.Struct):
     has_follow_ups: bool = False
     """Whether any task has needed a repeat, a job that only judges, or its first step again."""
     is_portable: bool = False
-    """That of the template. It is set only in a replica, whose rows are read one by one."""
+    """Copies the template's flag, but only in a replica, whose rows are read one by one."""
     preload_bill: PreloadBill | None = None
     """The cost of its shared processes, which the other totals exclude."""
     pick: Pick | None = None
@@ -164,6 +164,7 @@ class BatchCursor(msgspec.Struct):
 
     def start(self, turn: int) -> int:
         """Makes a queued task active, and returns its index. Any that it overtakes are requeued."""
+        # If the task was itself requeued, this subtracts one.
         self.requeued += max(0, turn - self.last_index) - 1
         self.last_index = max(self.last_index, turn)
         self.active.add(index := self.index_at(turn))
@@ -280,7 +281,7 @@ class BatchCursor(msgspec.Struct):
             self.paused_by = other.paused_by
 
     def close(self, count: int) -> None:
-        """Passes the tasks that a retry has left out, so that no correction can queue one."""
+        """Moves `last_index` past the tasks that a retry left out, so no correction queues one."""
         if self.unstarted(count):
             return
         self.last_index = self.index_max or count
@@ -406,7 +407,6 @@ class BatchCursor(msgspec.Struct):
             self.failures_in_row += 1
 
     def add_curve_point(self, step: int) -> None:
-        """Records the totals after an attempt."""
         cost = total(self.models).cost_microusd
         point = CurvePoint(
             solved=self.succeeded, cost_microusd=cost, energy_uj=self.used_uj, step=step

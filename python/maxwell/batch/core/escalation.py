@@ -106,7 +106,7 @@ class StepQueues:
         return f"the next attempt costs about {format_cost(cheapest)}"
 
     def _next_step(self, config: ProcessConfig, spending: Spending) -> int | None:
-        """Returns the step to start an attempt of, or None if the total has no room for it."""
+        """Returns the best step whose attempt the total covers beside the running ones, or None."""
         ranked = self._ranked(config.count)
         if (limit := config.total_spend_max_microusd) is None:
             return ranked[0]
@@ -126,7 +126,7 @@ class StepQueues:
         reserve = RUNNING_FACTOR * sum(costs[n] * count for n, count in self._running.items())
         if step is None or costs[step] + reserve > left:
             return None
-        # An estimate from few results can be far too low, so it is trusted for only a few jobs.
+        # An estimate from few results can be far too low, so only `trusted` jobs may run on it.
         assumed = max(ASSUMED_COST_MICROUSD, _STEP_FACTOR_MAX * costs[0] if step else 0)
         trusted = first_jobs(config, left - reserve, assumed) + self._cursor.steps[step].known_jobs
         return step if self._running[step] < trusted else None
@@ -134,8 +134,8 @@ class StepQueues:
     def _fits(self, step: int, cost_microusd: int, left_microusd: int) -> bool:
         """Returns whether an attempt fits. An untried step must not starve earlier ones."""
         result = self._cursor.steps[step].result
-        is_ahead = any(self._running[n] or self._waiting[n] for n in range(step))
-        if is_ahead and not (result.solved or result.unsolved):
+        has_earlier_work = any(self._running[n] or self._waiting[n] for n in range(step))
+        if has_earlier_work and not (result.solved or result.unsolved):
             cost_microusd *= _STEP_FACTOR_MAX * (1 + self._running[step])
         return max(1, cost_microusd) <= left_microusd
 
@@ -162,7 +162,7 @@ class StepQueues:
             )
 
         def price(used: int, last: int, used_before: int) -> int:
-            if used_before:
+            if used_before:  # Scale half of it by how costly this task was on the previous step.
                 used = (used + used * last * before.attempts // used_before) // 2
             # The mean cost, divided by the smoothed share solved: (solved + 1) / (judged + 2).
             return used * (judged + 2) // (judged * (own.solved + 1))
@@ -184,6 +184,7 @@ class StepQueues:
             mean = step.paid_microusd // max(1, step.paying_attempts)
             means.append(mean if is_known else max(mean, means[-1]))
         running_microusd = max(0, spent_microusd - total(self._cursor.models).cost_microusd)
+        # Divides the running attempts' spending among the steps, by what each is expected to cost.
         weights = [max(1, mean) * self._running[n] for n, mean in enumerate(means)]
         return [
             mean + running_microusd * weight // max(1, sum(weights)) // max(1, step.paying_attempts)

@@ -68,7 +68,7 @@ def followed_up(
             is_first_judge = judged is None and waiting is not None
             return _repeated(result, 0 if is_first_judge else before.repeats)
         return _after_node_fault(config, result, exited)
-    if result.score == "unsolved":
+    if result.score == "unsolved":  # It may have another step.
         return after_verdict(config, result)
     if judged is None and waiting is None and was_held_up(exited):
         return _repeated(result, before.repeats)

@@ -48,6 +48,7 @@ class IndexQueue:
     def take(self, config: ProcessConfig, spending: Spending) -> int:
         del config, spending
         cursor = self._cursor
+        # Only a retry that an old release has stored has `skipped` tasks to pass over.
         while not self._waiting and cursor.skipped and self._is_skipped(cursor.last_index + 1):
             cursor.skipped -= 1
             cursor.last_index += 1
@@ -78,7 +79,7 @@ class IndexQueue:
         running_microusd = spending.spent_microusd - ended_microusd
         if self._samples.has_room(ended, ended_microusd, running_microusd, left):
             return True
-        if running < early_jobs(config, spending, left):
+        if running < early_jobs(config, spending, left):  # As many as may start at an assumed cost.
             # The first to end must not be expected to cost what thousands have spent together.
             ended_mean = self._expected_cost_microusd(ended_microusd)
             cost = max(ended_mean, running_microusd // max(1, running))
@@ -86,9 +87,11 @@ class IndexQueue:
             cost = self._expected_cost_microusd(spending.spent_microusd)
         else:
             return False
+        # The total must cover the new task, and a reserve for each running one.
         return max(1, cost * (1 + RUNNING_FACTOR * running)) <= left
 
     def _ended(self) -> tuple[int, int]:
+        """Returns the number of jobs that paid to run to their end, and the cost of all ended."""
         return self._cursor.paying_tasks, total(self._cursor.models).cost_microusd
 
     def _expected_cost_microusd(self, spent_microusd: int) -> int:

@@ -35,7 +35,6 @@ class NodeTally(msgspec.Struct, omit_defaults=True):
 
 
 def count_job(tallies: dict[str, NodeTally], node: str, *, failed: bool, is_early: bool) -> None:
-    """Adds a job's result to the tally of its node."""
     for other in tallies.values():
         other.ended_since += 1
     own = tallies.get(node, NodeTally())
@@ -58,7 +57,7 @@ def avoided_nodes(tallies: dict[str, NodeTally]) -> dict[str, int]:
 
     def is_avoided(tally: NodeTally, own: NodeTally) -> bool:
         """`own` is the node's part of the sums above, which its comparison leaves out."""
-        if tally.ended_since >> tally.failed_in_row >= _PROBE_JOBS:
+        if tally.ended_since >> tally.failed_in_row >= _PROBE_JOBS:  # It is due another chance.
             return False
         jobs = ended - own.ended
         if _is_unlikely(tally.early_in_row, early - own.early, jobs, 1):
@@ -81,7 +80,8 @@ def may_be_to_blame(tallies: dict[str, NodeTally], node: str, used: list[str]) -
 
 
 def _is_unlikely(run: int, failures: int, jobs: int, odds_min: int) -> bool:
-    """Tests a run of failures against `failures` in other `jobs`, by the rule of succession."""
+    """Tests `run` failures in a row against `failures` in other `jobs`, by Laplace's rule."""
     run = min(run, _RUN_MAX)
     odds = max(odds_min, (jobs + 2) ** 2)
+    # By that rule, the run's probability is the first product divided by the second.
     return run >= _RUN_MIN and perm(failures + run, run) * odds <= perm(jobs + 1 + run, run)

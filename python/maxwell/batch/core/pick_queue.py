@@ -7,8 +7,8 @@ Each variant takes the tasks in the order of their turns, at its own pace. The c
 is the furthest turn that any has reached, and the earlier rows that have not started count as
 `requeued`. So another queue can complete the table.
 
-A row that has started is always finished. After that come each variant's first tasks, and then the
-variant that `pick_rule` wants most.
+A row that has started is always finished. After that comes the *warm-up*, each variant's first
+tasks, and then the variant whose number of tasks is furthest below its *weight* from `pick_rule`.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class PickQueue:
         self._paid_turns: set[int] = set()
         self._assessment: Assessment | None = None
         self._is_planned = False
-        self._planned_turn: int | None = None
+        self._planned_turn: int | None = None  # Caches `_next_turn` while `_is_planned`.
 
     def record(self, index: int, result: TaskResult) -> None:
         """Takes up the latest result of any row up to the cursor's `last_index`."""
@@ -144,7 +144,7 @@ class PickQueue:
         """Returns the turn of the next attempt, or None if none is wanted before more results."""
         if self._waiting:
             return self._waiting[0]
-        if self._cursor.is_pick_held:
+        if self._cursor.is_pick_held:  # This run only retries chosen tasks.
             return None
         assessment = self._assessed()
         if not self._is_planned:

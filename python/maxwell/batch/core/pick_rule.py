@@ -82,13 +82,13 @@ def assess(pick: Pick, table: PickTable, tasks: int) -> Assessment:
     """Applies the rule to the results of a list of `tasks` tasks."""
     warm_up = min(WARM_UP_TASKS, tasks)
     columns = dict(enumerate(table.columns))
-    early = {n for n, column in columns.items() if len(column.scores) < warm_up}
-    unscored = {n for n, column in columns.items() if n not in early and _lacks_scores(column)}
+    warming_up = {n for n, column in columns.items() if len(column.scores) < warm_up}
+    unscored = {n for n, column in columns.items() if n not in warming_up and _lacks_scores(column)}
     scored = {n: column for n, column in columns.items() if column.totals[-1].scored_tasks}
     compared = {n: column for n, column in scored.items() if n not in unscored}
     pick = replace(pick, unscored=tuple(sorted(unscored)), unranked=(), failures=_failures(columns))
     if not compared:
-        pick = replace(pick, choice=None, choice_tasks=0, rivals=tuple(sorted(early)))
+        pick = replace(pick, choice=None, choice_tasks=0, rivals=tuple(sorted(warming_up)))
         return Assessment(pick, {}, {})
 
     uses_grades = table.grade_floor is not None
@@ -105,19 +105,19 @@ def assess(pick: Pick, table: PickTable, tasks: int) -> Assessment:
     if pick.goal == "cheapest" and len(qualified) > 1:
         pick = replace(pick, unranked=tuple(n for n in qualified if n not in costs))
 
-    rivals = early - {choice}
-    doubts: dict[int, float] = {}
-    for number, belief in beliefs.items():
+    rivals = warming_up - {choice}
+    doubts: dict[int, float] = {}  # How much each variant's open comparisons could still learn.
+    for number, belief in beliefs.items():  # Steps 3 to 5. `z` counts standard errors.
         if number == choice:
             continue
         is_cheaper = belief.cost < beliefs[choice].cost
         other, needed = (leader, margin) if is_cheaper else (choice, -margin)
         variance = belief.variance + beliefs[other].variance
-        errors = (beliefs[other].mean - belief.mean - needed) / sqrt(variance)
-        if errors < _OPEN_ERRORS:
+        z = (beliefs[other].mean - belief.mean - needed) / sqrt(variance)
+        if z < _OPEN_ERRORS:
             rivals.add(number)
             for side in (number, other):
-                doubts[side] = doubts.get(side, 0) + exp(-_DOUBT_DECAY * errors**2) / variance
+                doubts[side] = doubts.get(side, 0) + exp(-_DOUBT_DECAY * z**2) / variance
     return Assessment(
         replace(pick, rivals=tuple(sorted(rivals)), is_priced=is_priced),
         {number: belief.mean for number, belief in beliefs.items()},
@@ -190,6 +190,7 @@ def _correlation(columns: list[Column], span: float) -> float:
             mean = column.totals[common].mean
             deviations.append([0 if x is None else x - mean for x in column.scores[:common]])
     squares = sum(map(_sum_of_squares, deviations))
+    # The square of a task's sum, less its squares, is the sum of the products between variants.
     products = _sum_of_squares(map(sum, zip(*deviations, strict=True))) - squares
     prior = _PRIOR_SQUARES * span * span
     shared = products / max(1, len(deviations) - 1) + _PRIOR_CORRELATION * prior
@@ -210,6 +211,7 @@ def _corrected_means(columns: dict[int, Column], correlation: float) -> dict[int
     for tasks, numbers in groupby(sorted(columns, key=counted, reverse=True), key=counted):
         ahead = [(columns[number].totals[tasks], mean) for number, mean in means.items()]
         gains = [totals.score / totals.tasks - mean for totals, mean in ahead if totals.tasks]
+        # Their mean gain, shrunk towards 0 if they are few or the variants correlate weakly.
         luck = sum(gains) / (len(gains) + 1 / correlation - 1)
         for number in numbers:
             means[number] = columns[number].totals[-1].mean - luck

@@ -130,7 +130,7 @@ class PickTable:
         if is_unscored and result.cause in _FAILURE_CAUSES:
             column.failures[turn] = result.reason
         task = (turn - 1) // self.rows_per_task
-        if task > len(column.scores):
+        if task > len(column.scores):  # An earlier task has not ended, so no score changes yet.
             return had_failed or turn in column.failures
         column.truncate(task)
         self._extend(column)

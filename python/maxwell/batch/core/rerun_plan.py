@@ -125,7 +125,7 @@ def _renewed_tasks(vary: Vary, tasks: Iterable[tuple[int, TaskResult]]) -> set[i
 
 
 def _restarted(result: TaskResult) -> TaskResult:
-    """Queues a task for its first step, in place of any judge that it waits for."""
+    """Queues a task for its first step, as an extra try if it had one. Drops unjudged work."""
     has_tried = result.score == "unsolved" or any(attempt.is_try for attempt in result.history)
     return replace(
         without_interruptions(result),
@@ -198,8 +198,9 @@ class NextRun:
         self._vary = vary or {}
         self._cursor: Final = ended.for_next_run()
         self._plan_pick(ended)
-        self._changed = PackedResults()
+        self._changed = PackedResults()  # The results that `start` will store.
         self._has_new_judge = request.has_new_judge or request.has_changed_judge
+        # A plain retry, which `gives_tries`, judges kept attempts again only if the judge changed.
         gives_tries = request.command == "retry" and not (ended.is_judge_suspect or request.chosen)
         self._judges_again = request.has_changed_judge or (
             request.has_new_judge and not (gives_tries or request.chosen)
@@ -252,7 +253,7 @@ class NextRun:
         if self._judges_again:
             cursor.reset_judge_checks()
             cursor.new_judge_check = NewJudgeCheck()
-        elif ended.is_judge_suspect:  # The user overrules it.
+        elif ended.is_judge_suspect:  # By continuing, the user overrules that suspicion.
             cursor.new_judge_check = None
         elif cursor.new_judge_check is None and not cursor.succeeded and self._awaits_new_judge():
             cursor.new_judge_check = NewJudgeCheck()  # The last one ended without these verdicts.
@@ -327,7 +328,7 @@ class NextRun:
         if request.lost_pids and not self._config.judge:
             result = without_lost_answer(result, request.lost_pids)
         if index in self._renewed:
-            result = replace(result, first_extra=result.next_attempt)  # See `for_pick`.
+            result = replace(result, first_extra=result.next_attempt)  # A pick counts it.
         return continued(self._config, result, request.command)
 
     def kept_results(self) -> Iterator[tuple[int, TaskResult]]:

@@ -63,7 +63,7 @@ class TaskResults(Protocol):
 
 
 def taken_results(results: TaskResults, cursor: BatchCursor) -> Iterator[tuple[int, TaskResult]]:
-    """Yields the index and the result of each of the cursor's `taken_indexes`."""
+    """Yields the index and the result of each task up to the cursor's `last_index`, by turn."""
     known = results.all()
     if cursor.shuffle is not None:
         yield from ((index, known.get(index, NOT_RUN)) for index in cursor.taken_indexes())

@@ -35,7 +35,6 @@ def recounted(results: TaskResults, cursor: BatchCursor) -> Scores:
 
 
 def scores_of(name_of: _NameOf, tasks: Iterable[tuple[int, TaskResult]]) -> Scores:
-    """Returns the scores of some tasks."""
     tally = _Tally(Scores(), name_of)
     for index, result in tasks:
         tally.count(index, result, 1)

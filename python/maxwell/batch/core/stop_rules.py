@@ -28,7 +28,8 @@ def after_failure(
 ) -> Cancellation | None:
     """Returns why a failed job, which the cursor has counted, ends its batch, if it does.
 
-    `blocker` is the reason, shared by all jobs, for which the job's last model call failed.
+    `blocker` is the reason, shared by all jobs, for which the job's last model call failed. If that
+    is the total, but less than half of it is spent, this task may only have been too large.
     """
     is_oversized = blocker == "total" and _may_cover_smaller_tasks(config, cursor)
     if blocker and not is_oversized:
@@ -51,7 +52,7 @@ def _may_cover_smaller_tasks(config: ProcessConfig, cursor: BatchCursor) -> bool
 
 def _is_judge_broken(cursor: BatchCursor, result: TaskResult) -> bool:
     is_withheld = result.judged_next is not None and result.judged_next.obstacle == "crash"
-    if result.exit_code == NOT_SCORED or is_withheld:
+    if result.exit_code == NOT_SCORED or is_withheld:  # Repeats and `crash_stops` handle these.
         return False
     has_accepted_any = cursor.succeeded != cursor.earlier_successes
     if result.exit_code in SHELL_FAILURES and not has_accepted_any:  # The shell cannot run it.

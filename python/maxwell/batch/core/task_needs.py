@@ -82,7 +82,8 @@ class TaskNeeds:
     ) -> int:
         """Returns how many tasks may want a core at once, including those with `long_judges`.
 
-        Without a time limit, one waits, so that no core falls idle. Long judges hold up no others.
+        That is one per core, plus one for each task in the latest series of short ones. Without a
+        time limit, one more waits, so that no core falls idle. Long judges hold up no others.
         """
         if has_time_limit:
             tasks = min(cores + self._short_in_row, _TIMED_SHORT_TASKS_PER_CORE * cores)

@@ -194,6 +194,7 @@ def _was_judge_denied(exited: Process) -> bool:
 
 
 def _reached_limit(config: ProcessConfig, bill: ModelBill, *, is_judge: bool) -> Obstacle:
+    """Names the dollar limit that cut or refused a call: the job's, a conversation's or another."""
     own = config.own_spend_max_microusd
     if own is not None:
         is_too_large = bill.refused and bill.counted_microusd + bill.wanted_microusd > own

@@ -1,4 +1,8 @@
-"""Keeps one score to one agent and one judge, by comparing the digests of their files."""
+"""Keeps one score to one agent and one judge, by comparing the digests of their files.
+
+The *agent* is the batch's command. Reports list each *version*, with the number of tasks that were
+`scored_before` it. An *unplanned* one was edited during a run, without the user's consent.
+"""
 
 from __future__ import annotations
 
@@ -101,14 +105,14 @@ class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
         """Adopts another agent. Unless the last one `has_answers`, it leaves no trace."""
         earlier = self.versions.agents
         version = replace(agent.version(), scored_before=scored_before)
-        if not has_answers:
+        if not has_answers:  # Replace the last planned version, and any unplanned ones after it.
             last = max(n for n, one in enumerate(earlier) if not one.is_unplanned)
             version = replace(version, scored_before=earlier[last].scored_before)
             earlier = earlier[:last]
         elif variables:
             version = replace(version, changed_env=variables)
         elif earlier[-1].is_unplanned and earlier[-1].sha256 == version.sha256:
-            return replace(self, agent=agent)
+            return replace(self, agent=agent)  # The edit is listed already.
         versions = replace(self.versions, agents=(*earlier, version))
         return replace(self, agent=agent, versions=versions)
 
