@@ -12,6 +12,8 @@ publishing    the copy of a run that others may read
 audit         the check of a signed score
 
 `node.services.batches` runs batches on a node, and `cluster.http.batches` on a cluster. The client
-multiplies the rows for `--vary` (`config.variants` has their layout), so the core treats each as a
-task. The ledger enforces a batch's total on each model call (`market.batch_totals`).
+gives each task one *row* for each variant and repetition (`config.variants`), and the core treats
+each row as a task. A row's *index* starts at 1. Its *result* lists its attempts, and the batch's
+*cursor* has the counts, which clients see as its *progress*. The ledger enforces a batch's total on
+each model call (`market.batch_totals`).
 """

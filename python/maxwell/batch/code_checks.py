@@ -29,11 +29,11 @@ class CodeChange:
         self._tracked = tracked
         self._found = found
         self._variables = variables
-        self._agent: Code | None = None
+        self._agent: Code | None = None  # This and `_judge` are set only if they have changed.
         self._judge: Code | None = None
         self._lost_judge = ""
         if tracked is not None and found is not None:
-            agent = found.agent.without(tracked.work)
+            agent = found.agent.without(tracked.work)  # Files that the jobs write are not code.
             self._agent = agent if variables else _if_changed(agent, tracked.agent)
             if found.judge is not None:
                 self._judge = _if_changed(found.judge.without(tracked.work), tracked.judge)
@@ -86,7 +86,7 @@ class CodeChange:
         """Returns the results of the variants that use a changed file."""
         variant_files = self._found.variant_files if self._found else []
         if not changed or {*changed}.difference(*variant_files):
-            return (one for _, one in results)
+            return (one for _, one in results)  # The change is not confined to some variants.
         spared = {n for n, files in enumerate(variant_files) if {*files}.isdisjoint(changed)}
         numbers = variant_numbers(vary)
         return (one for n, one in results if variant_of(numbers, n) not in spared)
@@ -97,7 +97,7 @@ def _if_changed(found: Code, earlier: Code | None) -> Code | None:
 
 
 def _lost_script(found: Code | None, earlier: Code | None) -> str:
-    """Returns the script of an unchanged command if it is gone. That is no new judge."""
+    """Returns the script of an unchanged judge if it is gone, which must not count as an edit."""
     if found is None or earlier is None or found.command_sha256 != earlier.command_sha256:
         return ""
     return "" if found.files else next(iter(earlier.files), "")

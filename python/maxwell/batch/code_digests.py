@@ -57,11 +57,11 @@ def file_digest(path: str) -> str:
 def _code(
     given: str | Sequence[str], words: Sequence[str], config: JobRequest, tasks: TaskTemplate
 ) -> tuple[Code, list[list[str]]]:
-    """Returns an agent or a judge, and `FoundCode.variant_files`."""
+    """Returns the digests of an agent or a judge, and each variant's files if those differ."""
     if function := function_of(given):  # Its digest covers its modules.
         sha256, commit = function.sha256, _git_commit(config.folder)
         return Code(command_sha256=sha256, function_sha256=sha256, git_commit=commit), []
-    common = _files(words, config, tasks, {})
+    common = _files(words, config, tasks, {})  # The placeholders of `--vary` stay unfilled.
     values = variants(tasks.vary)
     variant_files: list[list[str]] = []
     if values[0] and not (common and common == _files(words, config, tasks, values[0])):
@@ -78,7 +78,7 @@ def _code(
 def _files(
     words: Sequence[str], config: JobRequest, tasks: TaskTemplate, variant: dict[str, str]
 ) -> list[str]:
-    """Searches each step of a variant. A task's own directory has only work, and is not found."""
+    """Returns a variant's code files for all steps, but none from a task's own directory."""
     folder = Path(os.path.normpath((config.folder or Path("/")) / tasks.folder))
     env = dict(config.env) if config.env_only else {**os.environ, **dict(config.env)}
     commands: dict[tuple[str, ...], None] = {}

@@ -1,4 +1,8 @@
-"""Checks the judge of a submitted job or batch, before anything is spent."""
+"""Checks the judge of a submitted job or batch, before anything is spent.
+
+A job runs in its `folder`, or in an empty directory per attempt below `attempts_folder`. The
+command was submitted from `project_folder`, and the judge from `judge_folder`.
+"""
 
 from __future__ import annotations
 

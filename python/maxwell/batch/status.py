@@ -123,7 +123,7 @@ def _progress(template: BatchTemplate, cursor: BatchCursor, *, has_finished: boo
     config = template.config
     queued = cursor.queued(config.count)
     skipped = cursor.unstarted(config.count) if cursor.has_picked else 0
-    has_failed_everywhere = has_finished and not cursor.succeeded
+    has_failed_everywhere = has_finished and not cursor.succeeded  # Then no node stands out.
     progress = BatchProgress(
         count=config.count,
         parallel=config.parallel or config.count,
@@ -171,13 +171,14 @@ def _progress(template: BatchTemplate, cursor: BatchCursor, *, has_finished: boo
 
 
 def _attempt_cost_microusd(cursor: BatchCursor) -> int:
-    if cursor.steps:
+    if cursor.steps:  # The batch escalates, so take the mean of its dearest step.
         return max(step.paid_microusd // max(1, step.paying_attempts) for step in cursor.steps)
     confirmed = sum(model.cost_microusd - model.unconfirmed_microusd for model in cursor.models)
     return confirmed // max(1, cursor.paying_tasks)
 
 
 def _judge_error(cursor: BatchCursor, *, has_finished: bool) -> str:
+    """Returns the output with which the judge keeps failing, unless it has accepted any task."""
     error = cursor.judge_error
     has_failed_all = has_finished and error.count >= cursor.failed
     is_repeated = error.count >= TASKS_MIN or has_failed_all

@@ -57,7 +57,7 @@ def read_tasks(body: Submission) -> tuple[Submission, TaskTemplate | None]:
     vary = with_repeat(body.tasks.vary, body.tasks.repeat)
     template = task_template(body.tasks.columns, process.get("escalate"))
     template = replace(template, variables=body.tasks.variables, vary=vary, has_exact_values=True)
-    below = ""
+    below = ""  # The part of the working directory that starts at its first placeholder.
     if isinstance(folder := process.get("folder"), str):
         base, below = split_folder(template, folder)
         process["folder"] = base or "."
@@ -120,7 +120,7 @@ def _items(value: object) -> list[object]:
 
 def _check_run_options(body: Submission) -> None:
     process = body.process or {}
-    if body.is_retry and "name" not in process:
+    if body.is_retry and "name" not in process:  # `is_retry` is also set for a resume.
         raise _conflict("is_retry: requires the name of a batch, whose tasks the node has")
     for field in ("is_resume", "has_new_judge", "allows_new_agent", "task_ids"):
         if getattr(body, field) and not body.is_retry:

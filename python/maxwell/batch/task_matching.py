@@ -37,17 +37,17 @@ def corrected_list(
     rows = _reordered(given, known.columns)
     hidden = {*map(variable_name, judge_only)}
     id_position = TaskTemplate(known.columns).id_position
-    fixed = [
+    key_positions = [
         position
         for position, column in enumerate(known.columns)
         if variable_name(column) not in hidden or position == id_position
     ]
     outdated: defaultdict[tuple[str, ...], list[int]] = defaultdict(list)
     for index, row in _unmatched(known.rows, rows, is_exact=is_exact).items():
-        outdated[comparable((row[n] for n in fixed), is_exact=is_exact)].append(index)
+        outdated[comparable((row[n] for n in key_positions), is_exact=is_exact)].append(index)
     corrections: defaultdict[tuple[str, ...], list[list[str]]] = defaultdict(list)
     for row in _unmatched(rows, known.rows, is_exact=is_exact).values():
-        corrections[comparable((row[n] for n in fixed), is_exact=is_exact)].append(row)
+        corrections[comparable((row[n] for n in key_positions), is_exact=is_exact)].append(row)
 
     result = list(known.rows)
     for values, new_rows in corrections.items():
@@ -127,7 +127,7 @@ def _column_order(known: Sequence[str], given: Sequence[str]) -> list[int]:
 
 
 def comparable(row: Iterable[str], *, is_exact: bool) -> tuple[str, ...]:
-    """Returns what two equal rows share. See `TaskTemplate.has_exact_values` for `is_exact`."""
+    """Returns a row's key. Unless `is_exact`, `null` is empty, as in lists stored up to 0.6.0."""
     return tuple(row if is_exact else ("" if value == "null" else value for value in row))
 
 

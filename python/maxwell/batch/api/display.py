@@ -153,7 +153,6 @@ class RunDisplay(RunObserver):
         self.note(text)
 
     def progress(self, text: str) -> None:
-        """Replaces the line of progress."""
         if self.shows_progress:
             with self._lock, suppress(OSError, ValueError):
                 self._line.show(escaped(text))

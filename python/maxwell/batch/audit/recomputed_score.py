@@ -116,7 +116,7 @@ def _recomputed(evidence: ScoreEvidence, audit: Audit) -> SignedScore:
 
 
 def _pilot_filter(evidence: ScoreEvidence) -> Callable[[int], bool]:
-    """Returns the test for a pilot's rows. An order that does not fit the tasks excuses none."""
+    """Returns the test for a pilot's rows. With an impossible shuffle, every row must have run."""
     progress = evidence.progress
     if progress.tasks_max is not None and (shuffle := progress.shuffle) is not None:
         shuffled_rows = shuffle.tasks * shuffle.rows_per_task

@@ -1,4 +1,8 @@
-"""Implements `maxwell audit` for a batch's run directory: its records, files and signed score."""
+"""Implements `maxwell audit` for a batch's run directory.
+
+The *records* are the node's chain of signed receipts. The *statement*, in `SCORE_FILE`, signs the
+totals and a digest of each result file. A *shared copy* has a statement, but no records.
+"""
 
 from __future__ import annotations
 

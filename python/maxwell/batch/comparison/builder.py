@@ -81,6 +81,8 @@ class RunComparisonBuilder(ComparisonBuilder):
         later_rows = [Rows(row for _, row in self._kept_rows(run)) for run in later]
         sizes = [rows_per_task(run.progress.vary) for run in self._runs]
         for index, (task, first_row) in enumerate(self._kept_rows(first)):
+            # A row's `number` is that of its task, and its `place` is its variant and repetition.
+            # `tasks` and `places` give both for each run, or are None unless all runs have them.
             number, place = divmod(index, sizes[0])
             tasks, places = self._matches.tasks.get(number), self._matches.places.get(place)
             if tasks is None or places is None:

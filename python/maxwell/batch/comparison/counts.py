@@ -1,7 +1,9 @@
 """Decides which of a batch's rows can be compared, and counts them.
 
 A task has a *row* for each variant and repetition, and the row's *run* is its score without extra
-tries, or None if it has none. A task is compared only if all of its rows have a score.
+tries, or None if it has none. A task is compared only if all of its rows have a score, and then
+goes into `Counts.tallies`. `Counts.attempted` also has the other tasks that have started, to bound
+what they could still score.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ class Row(NamedTuple):
     variant: tuple[Value, ...]
     run: ScoredRun | None
     has_attempts: bool
-    is_escalating: bool
+    is_escalating: bool  # It has a wrong answer, but no score until its later steps have run.
     latest_run: ScoredRun | None
     """The score of its extra tries, without costs; `run` itself unless they have given one."""
 

@@ -20,7 +20,7 @@ class GradeScale:
     def __init__(self, grades: Collection[float], top: float | None = None) -> None:
         self.lowest = min(0.0, min(grades, default=0.0))
         self.highest = max([top or 0.0, *grades])
-        self.is_known = self.lowest < self.highest
+        self.is_known = self.lowest < self.highest  # Otherwise, nothing shows the scale.
         if top is None and self.lowest == 0:
             self.highest = max(1.0, self.highest)
         # Measured in this unit, the width neither overflows nor vanishes.

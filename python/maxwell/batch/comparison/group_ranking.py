@@ -35,7 +35,7 @@ class _Measure(NamedTuple):
     by_task: dict[int, float]
     mean: float
     """Without the rounding of each task's share, so that a tie gives a difference of exactly 0."""
-    repetitions: float
+    repetitions: float  # The runs per task; infinite for grades (see `share_intervals`).
 
     def sample(self) -> Sample:
         return sample_of(list(self.by_task.values()), self.repetitions)
@@ -133,14 +133,14 @@ def _differences(ranked: Sequence[_Measure]) -> list[_Difference]:
     # The best is chosen after the fact, so any pair could have been tested (Bonferroni).
     pair_error_rate = ERROR_RATE / math.comb(len(ranked), 2)
     bounds = [interval(pair_error_rate) for interval in intervals]
-    verdicts = [one.low <= 0 <= one.high for one in bounds]
+    within_noise = [one.low <= 0 <= one.high for one in bounds]
     # Of the k (k - 1) / 2 differences between k contenders, the k - 1 shown favour the winner.
     # Their error rate shrinks by that proportion (Benjamini and Yekutieli, 2005).
-    contenders = max(2, 1 + sum(verdicts))
+    contenders = max(2, 1 + sum(within_noise))
     error_rate = ERROR_RATE * 2 / contenders
     return [
         _Difference(interval(error_rate), verdict)
-        for interval, verdict in zip(intervals, verdicts, strict=True)
+        for interval, verdict in zip(intervals, within_noise, strict=True)
     ]
 
 

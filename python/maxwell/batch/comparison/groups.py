@@ -151,7 +151,11 @@ class ComparisonBuilder:
         *,
         is_first: bool = True,
     ) -> list[ComparedGroup]:
-        """Ranks the groups apart for each value of the columns that `chosen` has no value for."""
+        """Ranks the groups, so that each differs from the one with the `chosen` values.
+
+        Only groups that agree in all other columns are ranked together. Unless `is_first`, the best
+        of them leads instead of the chosen one.
+        """
         parts: dict[Group, list[GroupTally]] = {}
         for values, tally in counts.tallies.items():
             first = tuple(map(chosen.get, self._columns, values, strict=True))

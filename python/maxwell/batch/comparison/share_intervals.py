@@ -43,6 +43,8 @@ def sample_of(values: Sequence[float], repetitions: float) -> Sample:
     mean = fmean(values)
     magnitude = fmean(map(abs, values))
     variation = math.fsum((value - mean) ** 2 for value in values)
+    # One run per task would give only 0 or ±1. The less the tasks' means vary compared with that,
+    # the more independent runs each task is worth.
     single_run_variation = tasks * (magnitude - mean**2)
     gain = (single_run_variation + _PRIOR_VARIATION) / (variation + _PRIOR_VARIATION)
     return Sample(mean, magnitude, tasks * min(gain, repetitions))

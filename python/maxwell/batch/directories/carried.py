@@ -64,6 +64,7 @@ class EarlierAttempts:
         return has_form and record.is_created
 
     def _has_form(self, path: Path, use: DirectoryUse) -> bool:
+        """Returns whether a path, without any suffix from being set aside, matches `--workdir`."""
         original_name = path.name.partition(f".{use.run_id}")[0]
         parts = (*path.parent.relative_to(self._base).parts, original_name)
         for depth in (self._depth, use.depth):  # They differ if a value has slashes.

@@ -1,8 +1,9 @@
 """Gives an attempt its directory. It may have to rename another run's directory aside.
 
-That applies if it `is_per_attempt`, and so must have no other run's files. A directory's *record*
-names its last user. Jobs share the record's lock, and a rename needs it exclusively. Only a
-directory that `is_created`, and so has none of the user's files, is ever renamed.
+That applies if it `is_per_attempt`: a judge reads it or `{attempt}` is in its path, so it must have
+no other run's files. A directory's *record* names its last user. Jobs share the record's lock, and
+a rename needs it exclusively. Only a directory that `is_created`, and so has none of the user's
+files, is ever renamed.
 
 A kill between any two steps is harmless: a directory's new record is written before it is renamed,
 and a directory that was created but not yet recorded is empty, so the next claim adopts it.
@@ -90,7 +91,7 @@ def in_use_error(file: RecordFile) -> ConfigError:
 
 
 def _root(base: Path, directory: TaskDirectory) -> Path:
-    """Returns where the record goes: the outermost root without the user's files, if any."""
+    """Returns the directory to record: the outermost of the attempt's that has no user's files."""
     root = base
     for root, subpath in roots(base, directory):
         if not subpath.parts or not os.path.lexists(root) or _is_adoptable(root, base, directory):

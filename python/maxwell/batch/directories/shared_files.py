@@ -49,7 +49,7 @@ def workdir_option(tasks: TaskTemplate | None) -> str:
 
 def check_unshared(job: ProcessConfig, tasks: TaskTemplate) -> None:
     """Raises `ConfigError` (MX1009) if one row of a task could be judged on another's file."""
-    if not (names := changing_names(tasks.vary)):
+    if not (names := changing_names(tasks.vary)):  # The columns that tell a task's rows apart.
         return
     files = _template_files(job, tasks)
     has_own_directories = bool(tasks.folder or job.attempts_folder)
@@ -153,7 +153,7 @@ def _is_outside(name: str, files: Ownership) -> bool:
 def _work_files(files: Ownership, names: Sequence[str]) -> Iterator[str]:
     """Yields the paths that the judge reads, that jobs write, and that lack one of `names`."""
     command = NamedPaths(files.judge_command)
-    if "cd" in command.programs:
+    if "cd" in command.programs:  # Relative paths could then lead anywhere.
         return
     written = {*map(shape, files.command_paths.written)}
     for name in command.read:
@@ -163,7 +163,7 @@ def _work_files(files: Ownership, names: Sequence[str]) -> Iterator[str]:
         is_written = shape(name) in written or name in command.written
         if is_written or (_is_file(name, command) and not _exists(name, files)):
             yield name
-    # A script can choose a file in many ways, but only if it knows the variant.
+    # The judge's scripts may compute a path for each variant, but only if they name the variant.
     text = "\n".join([files.judge_command[-1], *map(read_text, files.judge_code)])
     may_choose = _tells_apart(text, names)
     modules = (f"{module}.py" for module in files.judge_paths.modules)
@@ -182,7 +182,7 @@ def _exists(name: str, files: Ownership) -> bool:
     pattern = "*".join(map(glob.escape, shape(name).split("*")))
     roots = (files.folder, files.judge_home)
     found = (root / one for root in roots for one in glob.iglob(pattern, root_dir=root))
-    if not pattern.startswith("*"):
+    if not pattern.startswith("*"):  # Otherwise, the code or the task list may match by chance.
         return any(found)
     others = {*files.command_code, *files.judge_code, *map(real, files.job.judge_only_files)}
     return any(path not in others and not _PROJECT_FILE.match(path.name) for path in found)

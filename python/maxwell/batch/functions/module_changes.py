@@ -4,7 +4,8 @@ A job imports these modules again. It then repeats only the changes, so that the
 module creates, and the variables which it reads, are still the job's own.
 
 A `State` describes a value and its parts, in a `fresh` import or in the `current` process. A `Path`
-leads to a value in steps of `(how, key)`, of which the first names its module.
+leads to a value in steps of `(how, key)`: first its `module`, and then a `variable`, an `item`, an
+`attribute`, or an attribute that is `fixed` and cannot be assigned.
 """
 
 from __future__ import annotations
@@ -100,7 +101,7 @@ class ModuleChanges:
                 code="MX1006",
                 hint="move that work from the top of the module into a function, or to your script",
             )
-        self._replaced: list[Path] = []
+        self._replaced: list[Path] = []  # A reference into one of these must be set again.
         for name, current in ModuleStates(modules).of(self._fresh.states).items():
             for difference in self._differences(
                 (("module", name),), self._fresh.states[name], current
@@ -142,10 +143,10 @@ class ModuleChanges:
         return isinstance(value, str | os.PathLike) and str(value).startswith(tempfile.gettempdir())  # pyright: ignore[reportUnknownArgumentType]
 
     def _is_internal(self, difference: _Difference) -> bool:
-        """Returns whether only a library's own bookkeeping differs."""
+        """Returns whether a difference is only a cache, flag, counter or address of a library."""
         path, fresh, current = difference
         is_library, is_hidden = self._is_in_library(path), self._is_hidden(path)
-        if fresh is None and _is_cached_property(path):
+        if fresh is None and _is_cached_property(path):  # It was computed at first use.
             return True
         if fresh is None or current is None:
             is_lazy_import = is_library and len(path) == 2
@@ -230,7 +231,7 @@ class ModuleChanges:
         path, fresh, _ = difference
         if self._is_hidden(path):
             return True
-        if fresh is not None and fresh.kind != "builtins.NoneType":
+        if fresh is not None and fresh.kind != "builtins.NoneType":  # A cache starts out empty.
             return False
         how, name = path[-1]
         is_library, is_one_client = self._is_in_library(path), is_client(type(value))
@@ -238,7 +239,7 @@ class ModuleChanges:
             return is_library or is_one_client
         if is_library and is_one_client:
             return True
-        return name in _assigned_names(value_at(path[:-1]))
+        return name in _assigned_names(value_at(path[:-1]))  # Its owner fills it in later.
 
 
 def _with_settings(libraries: Collection[str]) -> list[str]:

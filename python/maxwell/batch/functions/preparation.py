@@ -1,4 +1,8 @@
-"""Turns the functions among a batch's options into a command, a judge and their packages."""
+"""Turns the functions among a batch's options into a command, a judge and their packages.
+
+`terms` are those options by name. A column that only the judge reads becomes *judge-only*, which
+hides it from the job, unless the user has listed it in `reveal`.
+"""
 
 from __future__ import annotations
 

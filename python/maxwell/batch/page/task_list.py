@@ -89,7 +89,7 @@ class TaskListBuilder:
         self.score_counts: Final = Counter[Score]()
         self._waiting: list[Task] = []
         """The rows so far of the present task."""
-        self._room = runs_max
+        self._room = runs_max  # Fully solved tasks get what the others leave, at least a quarter.
         not_solved = progress.count - progress.outside_pilot - progress.skipped - progress.succeeded
         self._room_for_solved = max(runs_max // 4, runs_max - not_solved)
 

@@ -146,17 +146,17 @@ class NodeBatch:
         return task.outputs == TaskOutputs()
 
     def _add(self, task: Task) -> None:
-        """Stores a task, and a job for each of its processes."""
+        """Stores a task, and a job for each of its processes, with new process numbers in both."""
         result, name = task.result, member_name(self._own_name, task.index)
-        waiting = list(_processes(result))
-        numbers: dict[int, int] = {}
-        by_result: dict[tuple[int, str], int] = {}
+        unmatched = list(_processes(result))
+        numbers: dict[int, int] = {}  # From old to new. An old number may recur on another node.
+        by_result: dict[tuple[int, str], int] = {}  # The same by old number and result ID.
         latest = self._latest_job(task)
         has_calls = result.calls > 0 or any(model.refused for model in self._batch.models)
         for place, pid in enumerate(result.pids, 1):
-            own = next((one for one in waiting if one[0] == pid), None)
+            own = next((one for one in unmatched if one[0] == pid), None)
             if own is not None:
-                waiting.remove(own)
+                unmatched.remove(own)
             _, result_id, attempt = own or (pid, "", None)
             self._last_pid += 1
             numbers[pid] = by_result[pid, result_id] = self._last_pid

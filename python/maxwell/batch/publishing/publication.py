@@ -1,8 +1,7 @@
 """Turns each record of a batch into the form that a shared copy or a page has.
 
-Secrets and the author's paths, which together are the private *terms*, are *masked* in all text.
-Unless the user includes the judge, its columns, output and calls are *withheld*, and so are the
-digests and groups from which a reader could infer them.
+It masks the private terms. Unless the user includes the judge, it withholds the judge's parts, and
+also the digests and groups from which a reader could infer them.
 
 `Publication` first settles what is private, and each public method then converts one kind of
 record. Where a run has no record of what is private, it errs towards hiding.

@@ -110,13 +110,13 @@ class Search:
                     yield hit
 
     def _in_base64(self, data: bytes) -> Iterator[Hit]:
-        """Decodes all of the data from each of four offsets, as if other bytes were digits too."""
+        """Decodes the data from four offsets, since Base64 may start anywhere, into one buffer."""
         if not _BASE64_RUN.search(data):
             return
         digits = data.translate(_AS_BASE64, _LINE_BREAKS)
         size = len(digits) // 4 * 4 + 4
         decoded = binascii.a2b_base64(b"".join(digits[n:].ljust(size, b"A") for n in range(4)))
-        hits: list[Hit] = []
+        hits: list[Hit] = []  # In `digits`. Each offset gave `size` digits, and 4 make 3 bytes.
         for hit in self._plain(decoded):
             offset, start = divmod(hit.start * 4 // 3, size)
             end = -(-hit.end * 4 // 3) - offset * size

@@ -25,11 +25,11 @@ _ERROR_FIELDS: Final = ("error", "missing_file")
 def without_judge_frames(
     frames: Sequence[tuple[int, bytes]], *, may_lack_mark: bool
 ) -> list[tuple[int, bytes]]:
-    """Replaces the output of all judges in a log with a note, whatever they printed."""
+    """Replaces the judges' output, which is the stderr after their start mark, with a note."""
     start = next((place for place, frame in enumerate(frames) if is_judge_start(*frame)), None)
     if start is None and not may_lack_mark:
         return list(frames)
-    if start is None:  # Only the end of the answer shows where it may begin.
+    if start is None:  # An old log has no mark, so the judge may begin right after the answer.
         start = max((place + 1 for place, one in enumerate(frames) if one[0] == STDOUT), default=0)
     if not any(stream == STDERR and data for stream, data in frames[start:]):
         return list(frames)

@@ -92,7 +92,7 @@ class BatchRun:
         self._settings = RunSettings(self._file)
         self._has_announced_wait = False
         self._is_converting = False
-        """Whether no node has yet signed the results of an earlier release."""
+        """Whether the run is from a release up to 0.6.0, and no node has signed its results yet."""
         self._has_work = False
         """Whether a node has been seen to have the batch."""
         self._job_names: set[str] = set()
@@ -209,7 +209,7 @@ class BatchRun:
             if is_signed or (settings.history and not settings.converted_state):
                 _require_own_results(files)
                 return settings
-        if not settings.converted_state:
+        if not settings.converted_state:  # No node has signed anything, so nothing has run.
             self._remove_unstarted()
             raise self._never_started()
         self._is_converting = True  # Its conversion was interrupted.
@@ -271,7 +271,7 @@ class BatchRun:
         is first booted again, to bill its jobs. If the database was replaced, this raises an error.
         """
         private = self._node()
-        may_be_active = False
+        may_be_active = False  # Whether the batch may still be running when the caller leaves.
         has_crashed = False
         database, opened = state.path / state_dir.DATABASE_FILE, None
         try:
@@ -279,7 +279,7 @@ class BatchRun:
                 private,
                 RecordingNode(state, self._settings.history, self._store_settings) as node,
             ):
-                opened = database.stat()
+                opened = database.stat()  # Shows afterwards whether the file has been replaced.
                 if self._is_converting:
                     with self._writing():
                         withdraw_export(self._dir.path)

@@ -38,8 +38,8 @@ def warn_while_waiting(
 
     def poll() -> None:
         interval_s = POLL_INTERVAL_S
-        previous: set[tuple[str, bool, int]] = set()
-        reported: set[tuple[str, bool, int]] = set()
+        previous: set[tuple[str, bool, int]] = set()  # The last poll's paused jobs and energies.
+        reported: set[tuple[str, bool, int]] = set()  # Those of them that were reported.
         waits: set[str] = set()
         with SyncNode(node.address) as client:
             while not done.wait(interval_s):

@@ -62,7 +62,6 @@ def job_transcript(run: SavedRun, job: Process) -> Iterator[Exchange | CallGap]:
 
 
 def batch_transcript(run: SavedRun, tasks: Iterable[Task]) -> Iterator[Exchange | CallGap]:
-    """Yields the exchanges of all attempts of each task."""
     for task in tasks:
         for item in _decode_transcript(run, task.result.pids):
             if isinstance(item, CallGap):

@@ -201,6 +201,7 @@ def _replay_journal(
 
 
 def _digests_in(changes: Changes) -> Iterator[tuple[str, int | str, bytes]]:
+    """Yields the digests to store. That of an exit is followed by those of its job's logs."""
     for key, digest in changes.digests:
         yield changes.table, key, digest[:DIGEST_BYTES] if changes.table == EXITS_TABLE else digest
         if changes.table == EXITS_TABLE and (logs := digest[DIGEST_BYTES:]):

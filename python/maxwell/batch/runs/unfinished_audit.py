@@ -1,4 +1,4 @@
-"""Audits a run without an export, whose results are only in the databases of its node."""
+"""Audits a run that was interrupted before its export, by its node's databases and records."""
 
 from __future__ import annotations
 
@@ -204,7 +204,7 @@ def whole_records(files: RunFiles) -> Generator[Path]:
 
 
 def _chunks(files: RunFiles) -> list[LogChunk]:
-    """Returns the signed records that the node has committed, but may not have written to files."""
+    """Returns the pieces of receipts that the node has committed, but may not have written out."""
     with closing(UntrustedDatabase(files, DATABASE_PATH)) as database:
         rows = database.rows("SELECT value FROM outbox ORDER BY key")
         chunks = (msgspec.json.decode(value, type=LogChunk) for (value,) in rows)

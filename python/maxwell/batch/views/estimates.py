@@ -42,7 +42,7 @@ def higher_total_microusd(batch: Process, tasks: int, *, is_exhausted: bool) -> 
     next_attempt = progress.attempt_cost_microusd + spent - bill.cost_microusd
     needed = max(_rest_microusd(batch, tasks), next_attempt)
     if not batch.has_soft_limit:
-        needed += max(bill.wanted_microusd, reservation)
+        needed += max(bill.wanted_microusd, reservation)  # Room for one call's worst case.
     if spent + needed < limit and not is_exhausted:
         return None
     higher = max(limit, spent) + needed

@@ -1,4 +1,4 @@
-"""States what a batch has picked, how sure that is, and what it saved."""
+"""States which variant `--pick` chose, which *rivals* could still replace it, and what it saved."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Shows what judged batches solve for their cost, and how they share a scarce resource.
 
 A batch has a `Standing` only while it competes for one. Its `used` is in microdollars if that
-resource is dollars, and otherwise in microjoules. Below the full weight, it *yields* to a leader.
+resource is dollars, and otherwise in microjoules. Below the full weight, it *yields* to the leader,
+which solves more for its cost.
 """
 
 from __future__ import annotations

@@ -130,7 +130,6 @@ def _energy_text(process: Process) -> str:
 
 
 def bill_text(process: Process, *, has_cost: bool = True) -> str:
-    """Summarises a process's energy, charges and earnings."""
     earned = f"; earned {joules(process.earned_credits)}" if process.earned_credits else ""
     text = f"{_energy_text(process)}; paid {joules(process.paid_credits)}{earned}"
     bill = total(process.models)

@@ -124,7 +124,6 @@ class TaskTable:
 
     @classmethod
     def of(cls, progress: BatchProgress) -> TaskTable:
-        """Returns the table of a batch."""
         steps = len(progress.steps)
         return cls(progress.columns, steps, progress.grade_floor, row_states(progress))
 
