@@ -41,7 +41,6 @@ class Cgroup(NamedTuple):
 
     @classmethod
     def from_address(cls, version: int, accounting: bytes, *others: bytes | None) -> Cgroup:
-        """Returns the cgroups for a record whose paths are bytes."""
         freezer, limits, memory = (None if path is None else os.fsdecode(path) for path in others)
         return cls(version, os.fsdecode(accounting), freezer, limits, memory)
 

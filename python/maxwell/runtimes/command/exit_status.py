@@ -26,6 +26,5 @@ def classify_exit(status: int) -> tuple[Outcome, Cause, str, int | None]:
 
 
 def orphan_warning(count: int) -> str:
-    """Returns the warning for a command that exited while `count` of its children were running."""
     noun = "process" if count == 1 else "processes"
     return f"killed {count} remaining child {noun} when the command exited"

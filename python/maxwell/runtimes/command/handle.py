@@ -68,13 +68,13 @@ class SupervisorChannel:
         self._reports = MessageReader(descriptor)
         self._is_closing = False
         self.is_asleep = False
-        self.cpu_ns = 0
-        self.own_cpu_ns = 0
+        self.cpu_ns = 0  # The total of the command's process tree, as last reported.
+        self.own_cpu_ns = 0  # That of the supervisor itself.
         self.erasure = Erasure()
         self._group: Cgroup | None = None
         self._main_pid = 0
-        self._has_cleaned_up = False
-        self._has_exited = False
+        self._has_cleaned_up = False  # The supervisor has reported that no process is left.
+        self._has_exited = False  # `close` has finished.
 
     def prepare(
         self,
@@ -140,12 +140,10 @@ class SupervisorChannel:
         self._send("prepare", settings, locks=locks)
 
     def fileno(self) -> int:
-        """Returns the socket's descriptor, for `select`."""
         return self._descriptor
 
     @property
     def closed(self) -> bool:
-        """Whether the supervisor has closed the socket."""
         return self._reports.closed
 
     @property
@@ -394,19 +392,18 @@ def chosen_meter() -> str:
 
 
 def _cgroup_settings(group: Cgroup) -> dict[str, object] | None:
-    """Returns the files and values used to freeze and meter a cgroup."""
     version, accounting, freezer, *_ = group
     if freezer is None:
         return None
-    first = version == 1
+    is_v1 = version == 1
     return {
         "by": "group",
-        "freezer": f"{freezer}/{'freezer.state' if first else 'cgroup.freeze'}",
-        "frozen": "FROZEN" if first else "1",
-        "thawed": "THAWED" if first else "0",
-        "usage": f"{accounting}/{'cpuacct.usage' if first else 'cpu.stat'}",
-        "usage_key": "" if first else "usage_usec",
-        "threads": f"{accounting}/{'tasks' if first else 'cgroup.threads'}",
+        "freezer": f"{freezer}/{'freezer.state' if is_v1 else 'cgroup.freeze'}",
+        "frozen": "FROZEN" if is_v1 else "1",
+        "thawed": "THAWED" if is_v1 else "0",
+        "usage": f"{accounting}/{'cpuacct.usage' if is_v1 else 'cpu.stat'}",
+        "usage_key": "" if is_v1 else "usage_usec",
+        "threads": f"{accounting}/{'tasks' if is_v1 else 'cgroup.threads'}",
     }
 
 

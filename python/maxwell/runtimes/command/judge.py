@@ -1,4 +1,8 @@
-"""The shell command that decides whether a job has solved its task, and the files that it sees."""
+"""The shell command that decides whether a job has solved its task, and the files that it sees.
+
+The judge runs in the job's directory (`cwd`), but comes from the one in which it was submitted
+(`home`). A confined job must not be able to write any file that its judge runs.
+"""
 
 from __future__ import annotations
 
@@ -77,7 +81,7 @@ def check_judge(
     if not job.confine:
         return []
     check_directories(_judge_mounts(replace(job, folder=cwd)), real(cwd), os.environ)
-    is_exposed = any(map(home.is_relative_to, writable))
+    is_exposed = any(map(home.is_relative_to, writable))  # The job can write to `home`.
     # If the job cannot write to `home`, its files among the arguments are the work to be judged.
     for word in words if is_exposed else program:
         is_named = bool(named) and word == named

@@ -1,7 +1,9 @@
 """Keeps the columns of `--judge-only` from a job: their variables, and the files that hold them.
 
 A job's stored configuration has every column among its variables, so that its judge gets them
-whenever and wherever it runs. They are removed only as the job's own command starts.
+whenever and wherever it runs. They are removed only as the job's own command starts. A sandbox also
+hides the task list, any git repository that tracks it, and the *records* that repeat its values,
+such as saved runs.
 """
 
 from __future__ import annotations

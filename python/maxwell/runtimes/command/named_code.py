@@ -167,7 +167,7 @@ class _Search:
             return
 
     def _script(self, text: str, place: _Place, home: Path) -> None:
-        """Searches a shell script that is in the directory `home`, which `$0` stands for here."""
+        """Searches a shell script in `home`. `$(dirname $0)` becomes `${0}`, and then `home`."""
         place = place._replace(depth=place.depth + 1)
         for unexpanded, _, outputs, _ in simple_commands(_OWN_DIRECTORY.sub("${0}", text)):
             for word in unexpanded:

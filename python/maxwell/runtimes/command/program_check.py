@@ -64,7 +64,6 @@ def exec_error(name: str, code: int, environ: Mapping[str, str]) -> MaxwellError
 
 
 def _programs(environ: Mapping[str, str]) -> Sequence[str]:
-    """Returns the names of the programs that a shell would find."""
     names: set[str] = set()
     for directory in environ.get("PATH", os.defpath).split(":"):
         with suppress(OSError):

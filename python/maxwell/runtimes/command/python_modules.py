@@ -76,7 +76,7 @@ class Snapshot:
     def __init__(self, paths: Iterable[Path], started_ns: int) -> None:
         self._states = {str(path): file_state(path) for path in paths}
         changed_ns = max((state[-1] for state in self._states.values()), default=0)
-        self._is_settled = changed_ns < started_ns - SETTLED_NS
+        self._is_settled = changed_ns < started_ns - SETTLED_NS  # Or an edit could be missed.
 
     def is_current(self) -> bool:
         states = self._states.items()
@@ -135,7 +135,7 @@ class ModuleSearch:
         self._roots = [*roots, *(Path(os.path.normpath(folder / entry)) for entry in listed)]
         self._below: dict[tuple[str, tuple[Path, ...]], tuple[Path, ...]] = {}
         """Caches `_look_up`: for a name in some directories, those of its submodules."""
-        self._mapped: dict[str, Path] = {}
+        self._mapped: dict[str, Path] = {}  # The directories of editable installs, by package.
         for site in _site_directories(prefix, env):
             added = _site_additions(site)
             self._roots += added.roots

@@ -90,7 +90,6 @@ class _PinnedHTTPSConnection(urllib3.connection.HTTPSConnection):
 def _connect(
     connection: urllib3.connection.HTTPConnection, addresses: Sequence[str]
 ) -> socket.socket:
-    """Connects and translates socket errors into urllib3 exceptions."""
     try:
         return connect_any(addresses, connection.port, cast("float", connection.timeout))
     except TimeoutError as error:

@@ -96,11 +96,10 @@ class Broker:
         self._results: queue.SimpleQueue[RequestResult] = queue.SimpleQueue()
         self._wake_read, self._wake_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self._threads = 0
-        self._busy = 0
+        self._busy = 0  # The requests that are queued or in flight.
         self._lock = threading.Lock()
 
     def fileno(self) -> int:
-        """Returns a file descriptor that becomes readable when results are available."""
         return self._wake_read
 
     def submit(
@@ -119,7 +118,6 @@ class Broker:
         return pending
 
     def take_results(self) -> list[RequestResult]:
-        """Returns the results of requests completed since the last call."""
         with contextlib.suppress(BlockingIOError):
             os.read(self._wake_read, 4096)
         results: list[RequestResult] = []
@@ -267,7 +265,6 @@ def _shutdown_socket(sock: socket.socket) -> None:
 
 
 def _to_request_error(error: Exception, url: str, *, late: bool) -> OutboundError:
-    """Converts an HTTP client exception to an `OutboundError` with the matching WASI errno."""
     import urllib3
 
     # Check this first: urllib3 derives NewConnectionError from TimeoutError.

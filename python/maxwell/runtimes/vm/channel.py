@@ -73,7 +73,6 @@ class AgentChannel:
         return not self._is_deferring and len(self._outbox) < WINDOW_BYTES
 
     def interest(self) -> tuple[int, int]:
-        """Returns the descriptor and poll events to wait for."""
         assert self._socket is not None
         return self._socket.fileno(), select.POLLIN | (select.POLLOUT if self._outbox else 0)
 

@@ -1,8 +1,7 @@
 """Prepares a VM for a command, and builds the input of its runner.
 
 The runner is the host's process for the command, and starts the monitor (QEMU or Firecracker) from
-a template, which is the snapshot of a booted machine. Shares are the host directories that are
-copied in. A job with `spec.sandbox`, which an E2B client has created, has none.
+a template. A job with `spec.sandbox`, which an E2B client has created, has no shares.
 """
 
 from __future__ import annotations
@@ -254,6 +253,7 @@ def wrap(
         )
     if shares and spec.guest_folder:
         shares = (msgspec.structs.replace(shares[0], guest=spec.guest_folder), *shares[1:])
+    # A cluster's or a remote client's job works on a copy, which must not fill the node's disk.
     if shares and (spec.directory_id or spec.guest_folder):
         first = msgspec.structs.replace(
             shares[0], free_bytes_min=_FREE_BYTES_MIN, has_quota=spec.is_tenant

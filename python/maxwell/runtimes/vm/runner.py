@@ -103,8 +103,8 @@ class Runner:
         self._monitor = create_monitor(launch.spec.machine, launch.spec.sandbox)
         self._signals, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
-        self._is_stop_requested = False
-        self._received: set[int] = set()
+        self._is_stop_requested = False  # Ctrl-Z was forwarded, so stop once the command has.
+        self._received: set[int] = set()  # The signals so far.
         self._warning_count = 0
 
     def run(self) -> int:

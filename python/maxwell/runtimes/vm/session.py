@@ -116,7 +116,7 @@ class Session:
         # A guest without a disk has its files in memory.
         limit_bytes = content_bytes_max(self._disk) if self._disk else spec.machine.memory_mib << 20
         self.transfer: Final = FileTransfer(spec.shares, limit_bytes, state.files)
-        self._syncs_due = self.transfer.completed
+        self._syncs_due = self.transfer.completed  # `completed` catches up with each request.
         self._awaits_final_flush = False
         """Whether the guest's next flush follows the exit, and so leaves a consistent disk."""
         self.is_stopped = False
@@ -212,7 +212,7 @@ class Session:
             self.channel.send(Kind.RESIZE, 0, struct.pack("<HH", *size))
 
     def sync_files(self) -> None:
-        """Asks the guest for the files that have changed."""
+        """Asks the guest for a change set, whose arrival `is_synced` shows."""
         self._awaits_final_flush = self.state.exit is not None and self.is_synced
         self._syncs_due += 1
         self.transfer.expect_changes()

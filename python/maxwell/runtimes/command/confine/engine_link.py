@@ -30,7 +30,7 @@ class EngineLink:
         self._address, self._pid, self._has_rules = address, pid, has_rules
         self._lock = threading.RLock()
         self._rules = EgressRules()
-        self._link: socket.socket | None = None
+        self._link: socket.socket | None = None  # Stays open while `_rules` is current.
         self._refused: set[str] = set()
         self._relays: dict[tuple[socket.socket, ...], tuple[str, ...]] = {}
 
@@ -46,7 +46,7 @@ class EngineLink:
         """Returns the current rules. If they cannot be read, everything is closed."""
         with self._lock:
             if self._has_rules and (self._link is None or _is_closed(self._link, 0)):
-                self._rules, self._link = EgressRules((), [ALL_TRAFFIC]), None
+                self._rules, self._link = EgressRules((), [ALL_TRAFFIC]), None  # Denies all.
                 with suppress(OSError, ValueError, RuntimeError), ExitStack() as on_error:
                     link = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
                     rules = EgressRules(*loads(self._ask(on_error.enter_context(link), "")))

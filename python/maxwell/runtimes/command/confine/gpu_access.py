@@ -29,7 +29,6 @@ def device_paths(minors: Sequence[int]) -> list[Path]:
 
 
 def expose_gpus(mounts: MountPlan, minors: Sequence[int]) -> None:
-    """Adds the mounts for a command's cards, if it has any."""
     if not minors:
         return
     for path in device_paths(minors):

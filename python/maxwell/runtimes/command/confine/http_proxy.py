@@ -64,6 +64,7 @@ class HttpProxy:
         connections_max: int | None,
     ) -> None:
         self._hosts, self._link, self._upstream = hosts, link, upstream
+        # An allowed port of the host's loopback is forwarded as it is, without HTTP.
         self._forwarded = {e.port: e for e in hosts.allowed if e.host in SANDBOX_LOOPBACK}
         self._slots = threading.Semaphore(connections_max or CONNECTIONS_MAX)
         self._ask_init: Callable[[bytes, int], None] | None = None
@@ -143,7 +144,7 @@ class HttpProxy:
     def _handle_outbound(
         self, client: socket.socket, target: Endpoint, head: bytes, body: bytes, reply: bytes
     ) -> None:
-        """A plain request has a `head`, a tunnel a `reply`, and a forwarded port neither."""
+        """Relays a plain request (`head`), a tunnel (with our `reply`), or a forwarded port."""
         server = None
         try:
             route, addresses = self._route(target, "http" if head else "https")
@@ -158,7 +159,7 @@ class HttpProxy:
                 client.sendall(reply)
                 if reply:
                     body, name = _read_server_name(client, server, body)
-                    if name != target.host:
+                    if name != target.host:  # It could reach a provider that shares the address.
                         self._hosts.check_name(name)
                 server.sendall(head + body)
                 _relay(client, server)

@@ -1,6 +1,7 @@
 """Builds the sandbox in which a confined batch's `uv run` chooses the interpreter for all tasks.
 
-It is a task's sandbox without the gateway, the allowed hosts and all that a task can write.
+That *launcher* runs once, with a *probe* that reports its choice. Its sandbox is a task's without
+the gateway, the allowed hosts and all that a task can write.
 """
 
 from __future__ import annotations

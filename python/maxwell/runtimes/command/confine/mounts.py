@@ -82,12 +82,13 @@ class MountPlan:
         self.files: list[bytes] = []
         check_working_directory(cwd, environ)
         check_directories(dirs, cwd, environ)
+        # Each `--dir` is mounted at its host path, and any other guest path is a link to that.
         self._requested = {real_path(entry.host): entry.read_only for entry in dirs}
         self.directories = tuple(dict.fromkeys([cwd, *map(as_path, self._requested)]))
         self._links = {as_path(e.guest): e.host for e in dirs if as_path(e.guest) != e.host}
-        self._rules: dict[str, tuple[str, ...]] = {}
+        self._rules: dict[str, tuple[str, ...]] = {}  # Bubblewrap's words, by sandbox path.
         self._installations: set[Path] = set()
-        self._read_only = ["/dev", "/proc"]
+        self._read_only = ["/dev", "/proc"]  # Remounted read-only once all else is mounted.
         for name in _SYSTEM:
             self.expose(name)
         self._rules["/proc"] = ("--proc", "/proc")
@@ -195,7 +196,6 @@ class MountPlan:
             self._rules[str(target)] = ("--perms", "0555", *self._rules[str(target)])
 
     def link(self, path: Path, target: Path) -> None:
-        """Creates a symlink in the sandbox."""
         self._rules[str(path)] = ("--symlink", str(target), str(path))
 
     def replace(self, path: Path, content: bytes) -> None:

@@ -48,6 +48,8 @@ class NetworkPolicy:
         self._providers = sorted(set(_configured_providers(environ)))
         default_hosts = {urlsplit(spec.address).hostname for spec in PROVIDERS.values()}
         reserved = {Endpoint(host, 443) for host in default_hosts if host}
+        # An operator's list or a wildcard may cover providers and proxies that the user did not
+        # name. The proxy refuses `reserved` hosts, so that no model call bypasses the gateway.
         if advice or any("*" in entry for entry in allow_hosts):
             reserved.update(_configured_providers(os.environ))
             reserved.update(_upstream_proxies(os.environ), _upstream_proxies(environ))

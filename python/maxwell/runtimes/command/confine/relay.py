@@ -77,7 +77,6 @@ class Relay:
         return events
 
     def serve(self, ready: set[int]) -> None:
-        """Forwards data on ready descriptors."""
         for pair in list(self._flows):
             for flow, reverse in (pair, pair[::-1]):
                 if not flow.at_eof and flow.poll_target()[0].fileno() in ready:

@@ -67,7 +67,7 @@ def assemble(audit_arch: int, calls: Iterable[int], code: int, *, skips_other_ab
     """Returns a filter that skips some system calls. They fail with `code`, or succeed for 0."""
     numbers = sorted(calls)
     # Jump offsets are relative, and target one of the two final instructions.
-    other_abi = len(numbers) + skips_other_abis
+    other_abi = len(numbers) + skips_other_abis  # The jump to `_ALLOW`, or one more to `_SKIP`.
     instructions = [
         (_LOAD, 0, 0, _ARCH_OFFSET),
         (_IF_EQUAL, 0, other_abi + 2, audit_arch),

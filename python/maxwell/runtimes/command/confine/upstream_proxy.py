@@ -46,7 +46,6 @@ class UpstreamSettings(NamedTuple):
 
     @classmethod
     def from_environment(cls) -> UpstreamSettings:
-        """Reads this process's variables."""
         if not any(name.lower() in PROXY_VARIABLES for name in os.environ):
             return cls({}, [])
         from urllib.request import getproxies  # These are slow to import.

@@ -48,7 +48,7 @@ def project_command(files: Ownership, words: Sequence[str], *, is_judge: bool) -
         return ProjectCommand(tuple(words), {})
     text = " ".join(words)
     code = files.judge_code if is_judge else files.command_code
-    if TEST_RUNNER.search(text):  # It finds the code under test from the place of the tests.
+    if TEST_RUNNER.search(text):  # Tests stay relative, so that they test the job's files.
         code = outside(matching(code, home, TOP_LEVEL), frozenset(files.tests))
     programs = (name for name in NamedPaths(words).programs if re.match(r"[^/].*/bin/[^/]+$", name))
     names = [*relative_names(code, home), *map(os.path.normpath, programs)]

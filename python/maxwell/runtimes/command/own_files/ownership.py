@@ -210,7 +210,7 @@ def tests_in(directory: Path) -> set[Path]:
 
 
 def _without_base(found: re.Match[str]) -> str:
-    """A variable that starts a path usually holds the script's directory."""
+    """Drops a leading variable, which usually holds the script's directory, but not a column."""
     return "" if found[1] and VARIABLE_PREFIX not in found[1] else found[0]
 
 

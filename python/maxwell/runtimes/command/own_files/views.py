@@ -64,7 +64,7 @@ def judge_view(files: Ownership) -> ProjectView:
         shown.add(home / "pyproject.toml")
     named = NamedPaths(files.judge_command).read
     if not files.job.batch or any(real(name) == home for name in named if name[0] == "/"):
-        shown.add(home)
+        shown.add(home)  # A single job's judge, or one that names the project, gets all of it.
     # The submitter's $PWD may lead through a link.
     ways = {one for name in named if name[0] == "/" for one in (Path(name), *Path(name).parents)}
     cwd = ATTEMPT_PATH if files.job.attempts_folder else None
@@ -85,7 +85,10 @@ def judge_view(files: Ownership) -> ProjectView:
 
 
 def _needs_repository(files: Ownership) -> bool:
-    """The project's repository has all of its files, so an attempt gets it only to work in it."""
+    """Returns whether to show the git repository around an attempt's directory.
+
+    The project's has all of its files, so it is shown only if it tracks that directory.
+    """
     folder = str(files.folder)
     if not files.job.batch or (project := str(files.project)) not in parents_of(folder):
         return True

@@ -1,6 +1,8 @@
 """A VM's disk directory, which holds everything that a recovery of its files needs.
 
-Besides the two drives, it has the list of shares and their baselines. The engine deletes it.
+Besides the two drives, it has the list of shares and their *baselines*: the file versions that host
+and guest have exchanged. A sandbox has no shares, and stores empty baselines only to mark its disk
+as used. The engine deletes the directory.
 """
 
 from __future__ import annotations

@@ -122,8 +122,8 @@ class ChangeApplier:
         self.completed = 0
         self.failure = ""
         self.pending = PendingFiles()
-        self.is_disk_synced = False
-        self._prefix = ""
+        self.is_disk_synced = False  # Set once changes follow the list, which shows a good flush.
+        self._prefix = ""  # Makes `pending` paths absolute, except in the working directory.
         self._writers = writers
         self._unflushed = {writer: UnflushedEntries(writer) for writer in writers.values()}
         self._space = {writers[index]: ResultSpace(shares[index]) for index in writers}
@@ -132,7 +132,7 @@ class ChangeApplier:
         self._writer: WriteBack | None = None
         self._file: tuple[WriteBack, Record, StagedFile] | None = None
         self._failures = SkippedPaths()
-        self._records = 0
+        self._records = 0  # This and `_bytes` count the present change set.
         self._bytes = 0
 
     def handle(self, record: Record, target: bytes) -> None:
@@ -143,7 +143,7 @@ class ChangeApplier:
         if record.kind == Kind.END:
             self._commit()
         elif record.kind == Kind.SHARE:
-            if record.size not in self._writers:
+            if record.size not in self._writers:  # Here, `size` is the share's index.
                 raise invalid_stream("changes to a directory that is not writable")
             # A guest whose disk has failed ends the change set after its list.
             self.is_disk_synced = self.pending.is_listed

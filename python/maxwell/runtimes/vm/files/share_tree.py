@@ -106,7 +106,6 @@ def _too_large(share: Share, is_skipped: Callable[[TreeEntry], bool], *, by_coun
 
 
 def unreadable_share(share: Share, error: OSError) -> VmError:
-    """Returns the error for a share whose directory cannot be opened."""
     return VmError(
         f"cannot copy {share.host} into the VM: {error.strerror}",
         code="MX2107",
@@ -115,7 +114,6 @@ def unreadable_share(share: Share, error: OSError) -> VmError:
 
 
 def relative_paths(share: Share, paths: Iterable[str]) -> list[str]:
-    """Converts host paths inside a share to relative paths."""
     return [os.path.relpath(path, share.host) for path in paths]
 
 

@@ -144,7 +144,6 @@ class FileTransfer:
         return failure
 
     def take_warnings(self) -> list[str]:
-        """Returns the warnings since the last call."""
         return self._report.take()
 
     def state(self) -> bytes:

@@ -29,7 +29,6 @@ _REUSE: Final = "a later VM sees it only with --dir PATH"
 
 
 def share_writer(share: Share, baseline: Baseline, report: Report) -> WriteBack:
-    """Returns the writer for a writable share."""
     omitted = relative_paths(share, (*share.excluded, *dict(share.replaced)))
     return WriteBack(share.host, baseline, _POLICY, report, omitted)
 

@@ -5,6 +5,7 @@ records how to get an image again, `usage` marks those in use, and `cache` evict
 waits. A job obtains its image from `pulls`, and so does a build. A wait calls
 its `progress` callback repeatedly, which raises once the job has ended.
 
-Images are not built with mmdebstrap, which without root skips maintainer scripts or needs
-subordinate user IDs.
+A *delta* stores only an image's differences from its *base*. Here, a *template* is an image that an
+E2B client has built, and `templates/` has the *boot snapshots* of `vm.templates`. Images are not
+built with mmdebstrap, which without root skips maintainer scripts or needs subordinate user IDs.
 """

@@ -134,7 +134,7 @@ class DeltaWriter:
             offset, rest = offset + count, rest[count:]
 
     def finish(self) -> None:
-        """Completes the file, except for its trailer."""
+        """Writes the tables and header. A base that is itself a delta is first merged in."""
         if self._offsets and (parent := read_delta(self._base)):
             with self._base.open("rb") as file:
                 for block, _ in _blocks(file, parent):

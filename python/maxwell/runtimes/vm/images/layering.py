@@ -1,8 +1,9 @@
 """Makes an image from another one and the layers that a guest has written, without root.
 
-As few blocks of the EROFS file system as possible change. New inodes and all new data follow the
-old file system. The inode of a changed directory is replaced in place, so the entries that refer to
-it stay valid. The data of deleted files remains.
+If possible, the result is a `delta`; otherwise all is unpacked and packed again. In a delta, as few
+blocks of the EROFS file system as possible change. New inodes and all new data follow the old file
+system. The inode of a changed directory is replaced in place, so the entries that refer to it stay
+valid. The data of deleted files remains.
 """
 
 from __future__ import annotations

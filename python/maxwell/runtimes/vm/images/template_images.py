@@ -1,4 +1,4 @@
-"""Stores, names and deletes the images that the sandbox endpoint makes. Thread-safe.
+"""Stores, names and deletes the templates and snapshots that E2B clients make. Thread-safe.
 
 Besides its tags, such an image has the ID of each recent build as a tag. It is deleted once it has
 no other tag and no VM needs it.

@@ -78,7 +78,6 @@ def find_tool(name: str) -> str | None:
 
 
 def missing_packages(tools: Iterable[str]) -> list[str]:
-    """Returns the packages of the tools that are not installed."""
     return sorted({PACKAGES[name] for name in tools if find_tool(name) is None})
 
 

@@ -43,8 +43,8 @@ class TaskImports:
         self._tested = {*TESTED, *sys.stdlib_module_names}
         """The packages that are shared by default, and those that this task has seen them load."""
         self._first_variables: dict[bytes, bytes] = {}
-        self._replaced: set[str] = set()
-        self._modified: set[str] = set()
+        self._replaced: set[str] = set()  # The libraries' attributes that the task has reassigned.
+        self._modified: set[str] = set()  # Those whose contents it has changed.
         self._unfinished: dict[int, Import] = {}
         """The import that each thread has yet to report."""
 
@@ -91,7 +91,7 @@ class TaskImports:
         if name in self._shared.tried or package_of(name) in begun or not _is_library(name):
             return nullcontext()
         self.report("importing")
-        is_lazy = is_library_path(_importing_file())
+        is_lazy = is_library_path(_importing_file())  # A library imports it, not the user.
         self._unfinished[get_ident()] = Import(
             name=name,
             has_failed=False,

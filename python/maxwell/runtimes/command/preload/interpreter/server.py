@@ -1,4 +1,8 @@
-"""The main loop of a shared process, which imports libraries and forks tasks."""
+"""The main loop of a shared process, which imports libraries and forks tasks.
+
+Python cannot undo an import, so refusing one *spoils* this process, which then retires. Its
+successor leaves those modules out, and first *rehearses* each new import in a child.
+"""
 
 from __future__ import annotations
 

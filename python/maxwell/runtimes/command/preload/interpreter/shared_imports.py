@@ -150,6 +150,7 @@ class SharedImports:
     def _discard_differences(
         self, part: SharedImport, on_difference: Callable[[str], None]
     ) -> None:
+        """Discards each package that the task shadows with its own module, or whose check fails."""
         replaced = part.modules.keys() & sys.modules.keys()
         missing = part.searched.difference(self.by_module)
         replaced.update(name for name in missing if sys.modules.get(name) is not None)

@@ -36,7 +36,7 @@ class IdentityWatcher:
         self._recording = recording
         self._pid = os.getpid()
         self._pid_readers: set[str] = set()
-        self._states: dict[Callable[[], object], object] = {}
+        self._states: dict[Callable[[], object], object] = {}  # A changed state reveals a draw.
         for generator in _unseeded:
             self._expect_unused(generator.getstate)
         for name in sys.modules.keys() & {"numpy.random", *NATIVE_GENERATORS}:

@@ -34,7 +34,7 @@ _TEXT_METHODS: Final = (
     *("add", "bool", "contains", "eq", "float", "format", "fspath", "getattribute", "getitem"),
     *("hash", "int", "iter", "len", "radd", "repr"),
 )
-_SET_BY_IMPORTS: Final[set[str]] = set()
+_SET_BY_IMPORTS: Final[set[str]] = set()  # Recorded imports set these, so the task did not.
 
 Reads = dict[bytes, "bytes | bool | None"]
 """The value of each variable: None if it is unset, or True if only its presence matters."""
@@ -51,7 +51,7 @@ class VariableWatcher:
         self._reads: dict[str, Reads] = {}
         """By package, the reads since the last change."""
         self._names_read: set[str] = set()
-        self._listing_modules: set[str] = set()
+        self._listing_modules: set[str] = set()  # Those that have iterated over `os.environ`.
         self._stand_ins = WeakValueDictionary[str, object]()
         self._mapped = _mapped_libraries()
         self._placeholders = {*map(os.fsencode, self._unknown)} - _DATA.keys()
@@ -178,6 +178,7 @@ class VariableWatcher:
             gc.collect()
         for name in sorted(self._stand_ins):
             self._refuse("keeps", name)
+        # The task's import set these, but this one did not, because `load_dotenv` is deferred.
         from_dotenv = set(self._recording.request.variables_after) - _SET_BY_IMPORTS - self._unknown
         for name in sorted(from_dotenv & self._names_read):
             self._refuse("reads", name)
