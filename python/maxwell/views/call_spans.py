@@ -57,7 +57,7 @@ def call_span(caller: Caller, step: CallStep, now_unix_ns: int) -> CallSpan:
     call, model = step.call, step.call.model[:NAME_LENGTH_MAX]
     is_settled = step.step == "settled"
     has_usage = is_settled and call.counted and not (call.failed and not call.input_tokens)
-    is_uncounted = call.operation == UNCOUNTED
+    is_uncounted = call.operation == UNCOUNTED  # It is a request whose cost is unknown.
     has_usage &= not is_uncounted
     conversation = call.conversation_name or call.conversation
     attributes: dict[str, Value | None] = {

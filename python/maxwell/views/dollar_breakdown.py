@@ -77,7 +77,7 @@ def break_down(calls: Iterable[ModelCall], bill: ModelBill | None = None) -> Dol
     is_unix_time = True
     billed, splits = BilledCalls(bill), {CONVERSATION: BillSplit(CONVERSATION)}
     jobs: set[object] = set()
-    is_notable = False
+    is_notable = False  # Whether a split by conversation is worth showing.
     for call in billed.select(calls):
         jobs.add(call.job)
         # Bare numbers add little to the bills of a batch's tasks.

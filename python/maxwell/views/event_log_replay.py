@@ -95,7 +95,7 @@ def read_history(path: Path) -> History:
         ConfigError: The file is unreadable, or corrupt before its last line.
     """
     history = History()
-    stride, epoch = 1, 0
+    stride, epoch = 1, 0  # One sample in `stride` is kept, so that a long run fits `POINTS_MAX`.
     for event in read_events(path):
         history.end_ns = max(history.end_ns, event.t_ns)
         if event.name == "sample":

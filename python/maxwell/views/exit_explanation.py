@@ -282,7 +282,7 @@ def _rates(process: ProcessRecord, history: ProcessHistory) -> tuple[int, int]:
     ended_ns = process.died_ns if history.died_ns is None else history.died_ns
     window = [s for s in history.samples if s.t_ns >= ended_ns - RATE_WINDOW_NS]
     # A nearly bankrupt process pays only rent, so exclude the samples from that period.
-    runway = _rent_per_s(process)
+    runway = _rent_per_s(process)  # The balance that pays for one more second of rent.
     window = [s for s in window if s.balance_credits > 2 * runway] or window
     if len(window) >= 2 and window[-1].t_ns > window[0].t_ns:
         span_ns = window[-1].t_ns - window[0].t_ns
@@ -455,7 +455,7 @@ def _counterfactuals(process: ProcessRecord, spending: int, income: int) -> list
 
 def _bankruptcy_advice(process: ProcessRecord, spending: int, income: int) -> list[str]:
     """Suggests ways to avoid the bankruptcy, with the cost of each."""
-    net = spending - income
+    net = spending - income  # The credits that the balance lost per second.
     if net <= 0:
         return []
     extra = _round_joules(max(opening_credits(process) // 4, 1_000_000))
@@ -481,7 +481,7 @@ def _bankruptcy_advice(process: ProcessRecord, spending: int, income: int) -> li
             f"rent and {joules(process.tax_credits // 2)} of erasure tax, enough for another "
             f"{format_elapsed(gained)}."
         )
-    freed_uj = min(process.freed_bits // 2048, process.tax_credits)
+    freed_uj = min(process.freed_bits // 2048, process.tax_credits)  # The tax is 4 credits per KiB.
     if freed_uj * 20 > process.paid_credits:
         gained = freed_uj * NS_PER_S // net
         texts.append(

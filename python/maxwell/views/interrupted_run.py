@@ -38,7 +38,7 @@ class _ProcessReplay:
         self.counters: dict[str, int] = dict.fromkeys(COUNTER_FIELDS, 0)
         self.admission_credits = 0
         self.funds_credits = 0
-        self.times_ns = [0, 0]
+        self.times_ns = [0, 0]  # When the process started, and when it exited or was last seen.
         self.cell = -1
         self.last_bid_ppm = 0
         self.last_price_ppm = 0

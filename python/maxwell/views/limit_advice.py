@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from maxwell.records.run_metrics import ProcessRecord
 
 _CENT_MICROUSD: Final = 10_000
-_SPENT_DIVISOR: Final = 10
+_SPENT_DIVISOR: Final = 10  # A limit counts as spent once a tenth of it or less is left.
 SOFT_LIMIT_REMEDY: Final = "--soft-limit sends such calls unchanged, but can exceed the limit"
 
 
@@ -36,6 +36,8 @@ def soft_limit_advice(
 ) -> list[str]:
     """Returns a line that names `--soft-limit`, if that would have helped a job or batch."""
     bill = total(job.models)
+    # `hindered` counts the calls that a hard limit refused, cut or delayed, but a soft one would
+    # not have. The blocker "daily" is the limit of the account, not of the job.
     if bill.hindered <= 0 or job.has_soft_limit or bill.blocker == "daily":
         return []
     if limit_microusd is not None and is_spent(limit_microusd - bill.cost_microusd, limit_microusd):
@@ -72,7 +74,7 @@ def cut_notice(jobs: Sequence[Process | ProcessRecord], *, is_fleet: bool = Fals
     if not cut:
         return ""
     advice = "more energy, or a higher limit on the conversation, batch, grant or account that pays"
-    own = [
+    own = [  # The limits and bills of the jobs that may have reached their own `--spend-max`.
         (job.spend_max_microusd or 0, bill)
         for job, bill in cut
         if bill.may_have_reached(job.spend_max_microusd)

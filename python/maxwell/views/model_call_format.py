@@ -372,6 +372,7 @@ class ModelCallReplay:
     def __init__(self) -> None:
         self._bill = Bill()
         self._open: dict[int, tuple[CallRecord, Amount, int]] = {}
+        """The calls in flight, by number, each with its reserved amount and the credits paid."""
         self.paid_credits = 0
         """Credits paid from the budget; includes in-flight calls after `models` is called."""
 

@@ -53,7 +53,7 @@ class OtlpSender:
 
     def __init__(self) -> None:
         self._thread = threading.current_thread()
-        self._status = ""
+        self._status = ""  # The HTTP status of a failed export, as found in the SDK's log.
         self._loggers = [
             logging.getLogger(name)
             for name in list(logging.root.manager.loggerDict)

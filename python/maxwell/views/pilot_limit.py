@@ -26,7 +26,7 @@ def lifted_limit_notice(batch: Process, *, ends_pick: bool = False) -> str:
     """
     progress = progress_of(batch)
     rows = progress.count - progress.succeeded - scores_of(progress).unsolved.count
-    in_pilot = rows - progress.outside_pilot
+    in_pilot = rows - progress.outside_pilot  # Both count only unfinished rows.
     if progress.tasks_max is None or in_pilot <= (0 if ends_pick else progress.skipped):
         return ""
     limit = format_count(original_task(progress.vary, progress.tasks_max), "task")

@@ -120,11 +120,7 @@ class _Line(msgspec.Struct, frozen=True):
 
 
 def save_prices(path: Path, history: History, record: RunRecord) -> None:
-    """Plots a run and writes the SVG file atomically.
-
-    Raises:
-        OSError: The file cannot be written.
-    """
+    """Plots a run and writes the SVG file atomically, or raises OSError."""
     write_file(path, prices_svg(history, record))
 
 

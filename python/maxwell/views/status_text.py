@@ -108,8 +108,8 @@ def wait_notices(processes: Iterable[Process]) -> dict[str, str]:
         if job.outcome or job.paused or job.paused_by_user or job.awaits_gpus:
             continue
         reasons = {job.reason: job.age_ms} if job.reason else {}
-        reasons.pop(HOLD_REASONS["cores"], None)  # Most batches do, so it deserves no warning.
-        reasons.pop(AWAITS_RESULTS, None)  # So does every pick.
+        reasons.pop(HOLD_REASONS["cores"], None)  # No warning: most batches wait for cores.
+        reasons.pop(AWAITS_RESULTS, None)  # Likewise, every pick waits for results.
         if (wait := job.call_wait) is not None:
             limit = wait.limit
             reason = f"waiting for {limit_text(limit.binding, limit.provider, limit.model)}"

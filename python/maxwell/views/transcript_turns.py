@@ -54,7 +54,7 @@ class _RequestReader:
     def __init__(self) -> None:
         self._messages: list[object] = []
         self._turn_counts = [0]
-        """The number of turns in each beginning of the messages."""
+        """Item n is the number of turns in the first n of `_messages`."""
         self._turns: list[Turn] = []
         self._prints: list[int] = []
 
