@@ -19,7 +19,7 @@ def check_monitor() -> Check:
         return Check(name="--vm", status="note", detail=error.message, hint=error.hint)
     rejected: list[str] = []
     choices: list[str] = []
-    for backend, failure in backends:
+    for backend, failure in backends:  # `failure` is empty if it works, and None if it is untested.
         if failure:
             rejected.append(failure)
         elif failure is None:

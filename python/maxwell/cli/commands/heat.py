@@ -62,11 +62,7 @@ def command(
 
 
 def _read(path: Path) -> dict[str, Any]:
-    """Reads a heat node's status file.
-
-    Raises:
-        HeatError: MX1803 if the file is missing or invalid.
-    """
+    """Reads a heat node's status file; raises HeatError MX1803 if it is missing or invalid."""
     import msgspec
 
     try:
@@ -95,7 +91,7 @@ def _show(snapshot: Mapping[str, Any]) -> None:
     for name in ("node", "state", "zone", "°C", "in 20 s", "W", "spare W", "ln price", "age s"):
         table.add_column(name, justify="left" if name in ("node", "state") else "right")
     for row in sorted(snapshot["view"], key=lambda r: -float(r["t_hat_c"])):
-        price = float(row["ln_price"])
+        price = float(row["ln_price"])  # A closed node's infinite price is written as 32.767.
         table.add_row(
             row["node"], row["state"], str(row["zone"]), f"{row['t_c']:.1f}",
             f"{row['t_hat_c']:.1f}", str(row["power_w"]), str(row["headroom_w"]),

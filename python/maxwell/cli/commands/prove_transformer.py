@@ -102,7 +102,11 @@ def _prove(
 
 
 def _check_writable(path: Path) -> None:
-    """Fails before proving, which takes seconds and can spend an opening."""
+    """Fails early if the proof could not be saved.
+
+    Proving takes seconds. With hidden weights it also spends an opening, which is one of the
+    limited number of uses for which their commitment keeps them secret.
+    """
     exists = os.access(path, os.F_OK)
     target = path if exists else path.parent
     if os.access(target, os.W_OK) and target.is_dir() != exists:

@@ -106,8 +106,8 @@ def command(
             raise KeyboardInterrupt
         status = client.process(name).info()
         # A command that waits applies its threshold itself, also to a batch that is running.
-        is_own = bool(status.batch) and waits
-        changes = [flag for flag in flags if not (is_own and flag == "--solved-min")]
+        applies_threshold = bool(status.batch) and waits
+        changes = [flag for flag in flags if not (applies_threshold and flag == "--solved-min")]
         check_takes_options(status, client.address, changes)
         if not status.batch:
             check_takes_options(status, client.address, ["--wait"] if wait else [])

@@ -75,7 +75,7 @@ _PRIVATE_NODE_ONLY: Final = tuple(
     for option in PRIVATE_NODE_OPTIONS
     if option.key != "deadline" and option not in options_of("run")  # `run` has its own --timeout.
 )
-_BATCH_ONLY: Final = {
+_BATCH_ONLY: Final = {  # The parameters that require `--tasks`.
     *("vary", "pick", "pick_margin", "repeat", "shuffle", "tasks_max", "solved_min"),
     *("judge_only", "reveal", "replay"),
     *(option.term for option in PRIVATE_NODE_OPTIONS if option.requires == ("count", None)),

@@ -70,8 +70,8 @@ def command(
     from maxwell.cli.ui.threshold_outcome import has_threshold, report_exit_code
     from maxwell.client.requests import returncode
 
-    failures: list[int] = []
-    threshold_codes: list[int] = []
+    failures: list[int] = []  # The exit codes of failed downloads.
+    threshold_codes: list[int] = []  # The exit codes of batches that have a `--solved-min`.
     with (
         wake_on_signals(),
         connect(node) as client,
@@ -121,5 +121,6 @@ def command(
     if code:
         return code
     last_code = 0 if has_threshold(exited[-1], solved_min) else returncode(exited[-1])
-    threshold_code = min(filter(None, threshold_codes), default=0)  # A miss outranks an open one.
+    # A missed threshold (exit code 1) takes precedence over one that is still undecided (75).
+    threshold_code = min(filter(None, threshold_codes), default=0)
     return last_code or threshold_code or max(failures, default=0)

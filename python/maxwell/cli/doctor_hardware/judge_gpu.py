@@ -78,6 +78,7 @@ class _CardTrace:
         A card is slow to power down, both after a job and after the driver has first opened it.
         """
         samples, idle_mw = self._phase(phase), self._power_mw("idle")
+        # `held` lists the samples during which a process was on the card.
         if held := [index for index, sample in enumerate(samples) if sample.processes]:
             samples = samples[: held[-1] + 1 + LAG_POLLS]
             # The card may have rested lower before the job than in the idle phase. CUDA wakes it

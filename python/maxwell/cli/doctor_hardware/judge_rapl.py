@@ -39,6 +39,7 @@ def judge_rapl(trace: Trace) -> Iterator[Check]:
 def _counters(rapl: Rapl, samples: list[CpuSample]) -> Check:
     valid = sum(sample.energy_uj is not None for sample in samples)
     gaps = {gap for sample in samples for gap in sample.gaps}
+    # A gap says why the energy is unknown. `still` holds the zones whose counter did not advance.
     still = {gap.removesuffix(": still") for gap in gaps if gap.endswith(": still")}
     if not valid and still and len(still) == len(gaps) and still >= set(rapl.zones):
         detail = "no counter advances, as in many virtual machines, so energy is modelled"

@@ -81,8 +81,8 @@ class _Sampler:
     ) -> None:
         self._trace, self._host, self._rapl, self._thermometer = trace, host, rapl, thermometer
         self._at_ns, self._busy_ns = time.monotonic_ns(), host.busy_ns()
-        self._blind_samples = 0
-        self._danger = ""
+        self._blind_samples = 0  # The number of samples in a row without a usable temperature.
+        self._danger = ""  # Why it is now unsafe to load the CPU; empty if it is safe.
 
     def run(self, phase: CpuPhase, duration_s: float, cpus: list[int]) -> bool:
         """Records a phase with a load on `cpus`; returns False if that became unsafe."""

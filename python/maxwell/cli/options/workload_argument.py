@@ -18,7 +18,7 @@ from maxwell.errors import ModuleError
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-_DASHES: Final = "maxwell.words_after_dashes"
+_DASHES: Final = "maxwell.words_after_dashes"  # The key in `ctx.meta` for the number of such words.
 _MODULES: Final = ("pypi:", "samples:", "cache:")
 _SOFT_AMOUNT: Final = re.compile(r"--soft-limit=\$?(\d*\.?\d+) ?(?:USD)?", re.IGNORECASE)
 _WASM_MAGIC: Final = b"\0asm"

@@ -13,8 +13,8 @@ from maxwell.batch.runs.advice import completed_advice
 if TYPE_CHECKING:
     from pathlib import Path
 
-_options: Final[list[str]] = []
-_run_options: Final[list[str]] = []
+_options: Final[list[str]] = []  # These are added to the commands that cannot open a run.
+_run_options: Final[list[str]] = []  # These are added to the commands that can.
 
 
 def select_node(node: str | None, run: Path | None = None) -> None:

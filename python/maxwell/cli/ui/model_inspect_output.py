@@ -34,8 +34,8 @@ class OperationView(msgspec.Struct, frozen=True):
     """Bit width of the largest product of accumulator and multiplier; always below 62."""
     multiplier_count: int
     shift: int
-    table: int
-    q_lo: int
+    table: int  # The index of the lookup table that maps q to the operation's output.
+    q_lo: int  # The bounds of q, which is the accumulator after multiplying and shifting.
     q_hi: int
 
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class RunNotices(RunObserver):
-    """A command that only reads the run needs no `settings`."""
+    """Prints a run's notes, warnings and progress. A command that only reads omits `settings`."""
 
     def __init__(self, settings: Settings | None = None) -> None:
         self._settings = settings or Settings()
