@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from maxwell.records.exit_status import ExitStatus
 
 URGENT_TOP_UP_NS: Final = 300_000_000
-"""Settlement interval of a large node while a balance is low. The rent runway lasts a second."""
+"""Settlement interval of a large node while a balance is low and may pay only a second of rent."""
 RECOUNT_EPOCHS: Final = 600
 """Interval between recounts of every ledger balance while settlements skip idle jobs."""
 _FREQUENT_HOOKS: Final = ("poll", "spawn_fields", "before_exit", "on_exit", "forget")
@@ -176,7 +176,7 @@ class Engine(ABC):
     def start_credits(
         self, process: ProcessConfig, admitted: PreparedWorkload | None = None
     ) -> int:
-        """Returns `JobFunds.start_credits` for a job that has not been added yet."""
+        """Returns the least that an account needs to start a job that has not been added yet."""
         sizes = self._working_balance(process, admitted)
         return process.funds_uj if sizes is None else min(process.funds_uj, sizes.needed())
 
@@ -327,7 +327,11 @@ class Engine(ABC):
     # The end of an epoch.
 
     def end_epoch(self) -> None:
-        """Starts pending processes, records spending, pays rewards and publishes metrics."""
+        """Runs the epoch's hooks, and then settles: always once a second, and earlier if needed.
+
+        A daemon skips its *idle* jobs, which only pay rent, and settles the *awake* ones. Receipts
+        need current figures of every job, so all are settled when receipts are due.
+        """
         self.epoch += 1
         for subsystem in self.subsystems:
             subsystem.on_epoch()

@@ -1,8 +1,9 @@
 """Assigns processes to cells, rebalances them and handles kill requests.
 
-A process stays pending, without funds, until it can get all that it needs. An idle cell may take a
-Wasm guest that has not run yet from a busy one: the guest is `revoking` until its old cell has
-released it, and then gets a new pid.
+A process stays pending, without funds, until it can get all that it needs. `place` is one try, and
+is repeated: from `_pending` for most waits, and in order of arrival for GPUs and for a *shortage*
+of the host's descriptors or processes. An idle cell may take a Wasm guest that has not run yet from
+a busy one: the guest is `revoking` until its old cell has released it, and then gets a new pid.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ class Placement(Subsystem):
         self._horizon_uj = horizon_uj
         self._kills: list[tuple[str, ExitStatus]] = []
         self._cell_of: dict[int, Cell] = {}
-        self._placed = Counter[int]()
+        self._placed = Counter[int]()  # The number of processes on each cell.
         self._movable: dict[int, ProcessEntry] = {}
         """The placed processes that have not started, by pid."""
         self._limits = limits
@@ -80,7 +81,7 @@ class Placement(Subsystem):
             has_tasks: OrderedDict() for has_tasks in (False, True)
         }
         """The modules (False) and commands (True) that wait at a host's limit, oldest first."""
-        self._has_exits = False
+        self._has_exits = False  # Whether an exit may have made room for those that wait.
         self._reported_shortages: set[str] = set()
         self.is_draining = False
         self.on_workload_changed: Callable[[ProcessEntry], None] = lambda _: None
@@ -148,7 +149,7 @@ class Placement(Subsystem):
         """Returns the cells that a process fits on. If it has to wait, queues it and returns []."""
         if not cell_descriptors(entry):  # Only a module that opens no file needs none.
             return cells
-        queue = self._waiting[entry.capabilities.tasks > 0]
+        queue = self._waiting[entry.capabilities.tasks > 0]  # Only commands and VMs have `tasks`.
         first = next(iter(queue.values()), entry)
         shortage = self._limits.shortage(entry) if first is entry else first.waits.shortage
         if not shortage:
@@ -279,10 +280,13 @@ class Placement(Subsystem):
         return not self._accepts_less(entry) and self._engine.economy.may_wait(entry)
 
     def _accepts_less(self, entry: ProcessEntry) -> bool:
-        """Returns whether a process starts with what its account has, even if it needs more."""
+        """Returns whether a process starts with what its account has, even if it needs more.
+
+        That applies to a grant's job that chose no funds, and to a judge or VM that continues.
+        """
         economy, account = self._engine.economy, entry.config.account
         if economy.ledger.dollar_payers.expects(account, entry.funds.start_credits):
-            return False
+            return False  # A dollar-only payer will be refilled, so waiting gets it all.
         is_granted = account in economy.payers
         return (
             is_granted and entry.config.funding.may_start_short
@@ -331,7 +335,8 @@ class Placement(Subsystem):
         horizon = config.horizon_uj or self._horizon_uj or max(1, full_credits // HORIZON_DIVISOR)
         entry.bid.horizon_uj = horizon
         entry.bid.opening_credits = full_credits
-        # Add the expected auction rate, (bid/reserve)^(1/T), so deferred placements see the load.
+        # A cell's load is the sum of (bid/reserve)^(1/T) over its bidders, at auction temperature
+        # T. Add this process's expected term now, so that placements before the next report see it.
         bid_ppm = config.bid_ppm or config.urgency_millis * credits * 1_000 // horizon
         ratio = max(1.0, min(256.0, bid_ppm / node.reserve_ppm))
         self._placed[cell.number] += 1
@@ -350,7 +355,7 @@ class Placement(Subsystem):
             **self._engine.spawn_fields(entry),
         }
 
-        def spawn(driver_fields: Message) -> None:
+        def spawn(driver_fields: Message) -> None:  # The driver calls this, perhaps much later.
             purse = credits + entry.funds.take_withheld()
             entry.is_scheduled = True
             entry.waits.shortage = ""

@@ -49,7 +49,6 @@ class Cell:
     Args:
         number: the cell's index.
         config: the initial configuration message.
-        environ: the subprocess environment.
         stdin: the socket over which the cell requests a guest's standard input, if any.
         fds: descriptors that the cell inherits under the same numbers, also after a restart.
         on_output: called with the cell when it has something to `flush`.

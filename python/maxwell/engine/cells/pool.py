@@ -46,7 +46,6 @@ class CellPool:
     `KernelCellPool` is the alternative.
 
     Args:
-        energy: the node's energy meter.
         settings: additional fields for every cell's configuration.
         fds: descriptors that every cell inherits.
 
@@ -54,7 +53,7 @@ class CellPool:
         cells: the cells, indexed by cell number. The last one holds the balances of all commands
             and VMs, if it `runs_commands`.
         cpus: the CPUs on which commands run.
-        loads: the sum of bidder rates on each cell, as last reported or estimated.
+        loads: how strongly each cell's processes bid together, as last reported or estimated.
         unsent_spawns: the processes whose `spawn` message waits for the next `flush`.
         only_ready_fd: the descriptor that ended the last `wait`, unless others were ready too.
     """
@@ -198,11 +197,9 @@ class CellPool:
         return changed
 
     def send(self, cell: int, message: Message) -> None:
-        """Queues a message for one cell."""
         self.cells[cell].queue(message)
 
     def broadcast(self, message: Message) -> None:
-        """Queues a message for all cells."""
         for cell in self.cells:
             cell.queue(message)
 

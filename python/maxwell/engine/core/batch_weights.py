@@ -48,7 +48,7 @@ _BATCHES_MAX: Final = 1_024
 
 class _Limit(NamedTuple):
     patience_ms: int
-    learnt_ns: int
+    learnt_ns: int  # When a client of the batch first gave up.
 
 
 class BatchPatience:
@@ -63,7 +63,10 @@ class BatchPatience:
         return None if limit is None else limit.patience_ms
 
     def on_given_up(self, batch: str, waited_ns: int, now_ns: int) -> None:
-        """Allows a fraction of the failed wait, or none if the call began under such a limit."""
+        """Lowers a batch's limit after a client has given up on a call that waited `waited_ns`.
+
+        It becomes a quarter of that wait, or 0 if the call began under a limit that did not help.
+        """
         patience_ms = waited_ns // (PATIENCE_DIVISOR * NS_PER_MS)
         limit = self._limits.get(batch, _Limit(patience_ms, now_ns))
         was_limited = now_ns - waited_ns > limit.learnt_ns

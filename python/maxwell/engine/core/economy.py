@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from maxwell.market.rewards import Payout, Refusal
     from maxwell.records.ledger_types import Credits
 
-_GRANT_BIDDER: Final = 1 << 60
+_GRANT_BIDDER: Final = 1 << 60  # These bits keep the kinds of `bidder_number` apart.
 _OWN_BIDDER: Final = 1 << 61
 _DOLLAR_PAYER_MW: Final = 2_000
 """The nominal income of a dollar-only payer. A second of it covers 1 GiB of new memory."""
@@ -67,7 +67,6 @@ class Economy:
     """Manages a node's accounts, rewards, income and the credits assigned to each process.
 
     Args:
-        fleet: the validated configuration.
         idle_power_mw: the node's idle power according to its energy model.
         idle_is_sure: whether the idle power is reliable enough to reject a power cap below it.
         resolvers: resolvers by reward name that override the configured ones.
@@ -77,7 +76,7 @@ class Economy:
 
     Attributes:
         common_account: a shared account whose processes bid individually; empty for none.
-        has_default_cap: whether the power cap is a node's default, which does not limit GPUs.
+        has_default_cap: whether the node chose its power cap itself. That does not limit GPUs.
         rent_mw: the income that a default cap adds for rent.
         payers: maps each grant's account to the account that funded it. Processes paid by a grant
             bid and receive income under the funding account, so splitting a grant gives no
@@ -212,7 +211,7 @@ class Economy:
         return max(0, min(balance, pool_balance - reserve))
 
     def cover(self, account: str, credits: int) -> int:
-        """Has a dollar-only payer draw enough to have `credits` free; returns `free_credits`."""
+        """Returns `free_credits`, after refilling a dollar-only payer towards `credits`."""
         self.ledger.dollar_payers.cover(account, credits + self.rent_reserve(account))
         return self.free_credits(account)
 
@@ -364,7 +363,6 @@ class Economy:
         """Registers submitted rewards whose sponsors already exist in the ledger.
 
         Args:
-            rewards: the rewards.
             resolvers: the resolver of each `python:` reward, whose code must not be imported here.
             questions: the loaded prediction rewards.
         """
@@ -391,6 +389,7 @@ class Economy:
         """Records a process's final charges and returns the credits refunded to its account."""
         self.rent_reserves.remove(entry.pid)
         owed = self._close_gpu_bill(entry, slot)
+        # `preload` is its part of a shared process's energy, which the ledger books as `admission`.
         if (preload := entry.bill.preload) is None:
             return self.ledger.close(entry.pid, slot, owed=owed)
         own_fee_credits = self.ledger.statement(entry.pid).admission

@@ -72,7 +72,7 @@ class CardLocks:
     def acquire(
         self, uuids: Sequence[str], ready: Sequence[str], count: int, now_ns: int
     ) -> tuple[str, ...]:
-        """Locks the first `count` cards of `ready`, or waits in line for `uuids` and returns ()."""
+        """Locks `count` of the `ready` cards, or else takes turns on `uuids`, all that would do."""
         taken: list[str] = []
         with suppress(OSError):  # Descriptors have run out, so the job has to wait anyway.
             self._notice_rivals()

@@ -76,7 +76,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     usage_before_judge: JobUsage | None = None
     """The value of `prior` when the attempt's first judge began."""
     kept: KeptAttempt | None = None
-    """Set if the job runs only the judge of a batch's earlier attempt."""
+    """Set if the job only judges the work that a batch has *kept* from an earlier attempt."""
     paused_by: Role | None = None
     """The author of the `maxwell pause` that applies, if any."""
     kill_reason: str | None = None
@@ -169,7 +169,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def command_usage(self) -> JobUsage:
-        """The part of a judge's `prior` that no interrupted run of that judge has caused."""
+        """What the job had used when its judge first began. An interrupted judge adds nothing."""
         if self.kept is not None or self.usage_before_judge is None:
             return NO_USAGE
         return self.usage_before_judge

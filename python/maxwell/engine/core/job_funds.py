@@ -6,6 +6,9 @@ what the job may still spend, so cells do not need to check the limit.
 A *refilled* job gets *top-ups* from its account, up to `energy_max` or else a default budget. Any
 other has fixed funds. *Rent* is the charge per second for a process and its memory. If the account
 is on another node, that node sets aside a *reservation*, which also limits the top-ups.
+
+The ledger's *lease* has all of a process's credits, but its cell lacks two parts: *withheld* ones
+arrive once it has started or moved, and *parked* ones stay back while they exceed `energy_max`.
 """
 
 from __future__ import annotations
@@ -62,7 +65,7 @@ class JobFunds:
         """
         self.is_insolvent = False
         """Whether it has missed rent, and its account could not make up its balance."""
-        self._forgiven_credits = 0
+        self._forgiven_credits = 0  # The part of `slot.rent_unpaid` that has been forgiven.
         self.refilled_credits = 0
         """The total of the automatic top-ups that the process has received."""
         self.parked_credits = 0
@@ -140,7 +143,7 @@ class JobFunds:
         )
 
     def allow_rent_debt(self) -> None:
-        """Lets the process outlast late top-ups. One with a pause reserve does already."""
+        """Keeps a late top-up from killing the process for rent. A pausable one needs no help."""
         config = self._entry.config
         if config.funding.is_refilled and config.on_broke != "pause" and not self.is_insolvent:
             self.may_owe_rent = True
@@ -187,7 +190,7 @@ class JobFunds:
         )
 
     def received_credits(self, ledger: Ledger) -> int:
-        """Returns the net credits given to a process since its last start, spent or not."""
+        """Returns the net credits that have entered the balance since the start, spent or not."""
         statement = ledger.statement(self._entry.pid)
         received = (
             statement.leased
@@ -232,6 +235,7 @@ class JobFunds:
         A job that is paid from another node may use only what that node has reserved for it.
         """
         if (owner := self._entry.owner) and (shared_uj := owner.config.reserved_uj) is not None:
+            # A sandbox shares the reservation of the job that owns it.
             left = shared_uj - owner.job.carried_uj - owner.bill.paid_credits
             left -= owner.sandboxes.bill().paid_credits
             return min(credits, max(0, left))
@@ -245,11 +249,11 @@ class JobFunds:
         return min(credits, max(0, left))
 
     def _advance(self, ledger: Ledger) -> int:
-        """Returns the rent that this node advances while the paying node may still reserve more."""
+        """Returns the rent that may exceed a reservation, so that a job lives until that grows."""
         slot = self._entry.slot
         if not self._entry.job.may_reserve_more or slot is None or not self.is_low(slot):
             return 0
-        # The job would spend any margin on CPU time.
+        # A job that may owe rent needs no margin, and would only spend it on CPU time.
         margin_s = 0 if self.may_owe_rent else RENT_S_MIN - 1
         return self.rent_lack(ledger, slot) + margin_s * rent_per_second(slot.memory_bytes)
 

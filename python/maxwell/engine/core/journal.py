@@ -192,7 +192,6 @@ class Journal:
         self.on_warning(process, text)
 
     def view(self, view: NodeView) -> None:
-        """Passes a metrics snapshot to the observers."""
         for observer in self.view_observers:
             observer(view)
 

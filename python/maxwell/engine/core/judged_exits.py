@@ -6,21 +6,23 @@ rejects the command's standard output (the *answer*). Each has its own `entry` a
 
 `apply_judge` runs once at every exit, and moves `entry.judge.stage` on from `running`:
 
-    The exit                                            New stage     It sets in `entry.judge`
-    a command's work needs a judge, or a shutdown has   awaits_judge  `unjudged_exit`, the
-      stopped the judge; `job_exits` then starts one                    command's status
-    the same, but the job was killed or its batch       unjudged      `unjudged_exit`
-      will judge it later
-    the judge has accepted or rejected the answer       judged        `findings`
-    the judge has failed                                unjudged      `findings`
-    any other                                           unjudged      nothing
+    The exit                                  Event      New stage     It sets in `entry.judge`
+    a command's work needs a judge, or a      judge_due  awaits_judge  `unjudged_exit`, the
+      shutdown has stopped the judge                                     command's status
+    the same, but the job was killed or its   job_ended  unjudged      `unjudged_exit`
+      batch will judge it later
+    the judge accepts or rejects the answer   verdict    judged        `findings`
+    the judge has failed                      job_ended  unjudged      `findings`
+    any other                                 job_ended  unjudged      nothing
 
-Three accidents override this. `node.services.log_router` records the first two:
+The node starts a judge for each process that ends in `awaits_judge`. Three accidents override the
+table. The node sets the first two in `entry.judge` while it handles the job's log:
 
 - `answer_failure`: the log lacks part of the answer. No judge runs, and the job gets this status.
 - `loss`: an earlier attempt's stored answer cannot be read, so its judge could not start.
-- The host has killed a process for lack of memory. The job's failure then is no verdict. After a
-  judge whose command had lost a process, the stage is `void`: the command must run again.
+- The host has killed a process for lack of memory, so a failure is no verdict. `host_killed` turns
+  `judged` into `unjudged`. If this is a judge whose command had lost a process, the event is
+  `host_killed_after_shortage`, and the stage `void`: the command must run again.
 
 `judging_of` reports the result. A *setback* is a pause or a long wait for a core, which may explain
 a failure, so that a batch need not count it as a wrong answer.
@@ -185,7 +187,8 @@ def _judged_status(
     if _needs_judge(entry, status):
         entry.judge.unjudged_exit = command or status
         return _before_judge(entry, status, stopping)
-    entry.judge.unjudged_exit = None  # `_end_after_replies` may have set it for an earlier status.
+    # The engine sets this early if an exit must wait for model replies, but no judge is due now.
+    entry.judge.unjudged_exit = None
     if command is None or rules.is_ended_from_outside(status):
         return status
     if entry.judge.loss:  # The stored answer could not be read, so the judge never saw it.
@@ -197,7 +200,7 @@ def _before_judge(
     entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | None
 ) -> ExitStatus:
     """Returns the exit status of a process whose job's work awaits a verdict."""
-    if status.cause == "node_shutdown":  # A shutdown's grace period precedes `stopping`.
+    if status.cause == "node_shutdown":  # `stopping` is still None in a shutdown's grace period.
         stopping = status
     match _decide(entry, status, is_node_stopping=stopping is not None):
         case "judge":
@@ -223,7 +226,7 @@ def _decide(entry: ProcessEntry, status: ExitStatus, *, is_node_stopping: bool) 
 
 
 def _needs_judge(entry: ProcessEntry, status: ExitStatus) -> bool:
-    """Returns False also for a task that declines to be scored, or that the host has killed."""
+    """Returns whether an exit leaves work to judge, unless it is "not scored" or a host's kill."""
     if entry.is_batch_job and rules.is_not_scored(status):
         return False
     if is_killed_outright(entry, status):

@@ -1,4 +1,4 @@
-"""The engine's view of a process's model calls, which `ModelCalls` implements."""
+"""The type of `entry.calls`. Its members are documented in `drivers.model_calls.billing`."""
 
 from __future__ import annotations
 

@@ -40,6 +40,7 @@ class OwnedSandboxes:
 
     def remove(self, sandbox: ProcessEntry) -> None:
         self.peak_bytes = max(self.peak_bytes, self.active_peak_bytes)
+        # `plus(..., -1)` subtracts what the sandbox had used before it joined.
         self.closed = self.closed.plus(_bill_of(sandbox).plus(self.active.pop(sandbox), -1))
 
     @property

@@ -24,7 +24,7 @@ class PendingJobs:
     def __init__(self, engine: EngineContext, processes: ProcessTable) -> None:
         self._engine = engine
         self._processes = processes
-        self._scanned = (0, 0)
+        self._scanned = (0, 0)  # `_membership` at the last scan.
         self._next_start_ns: float = inf
 
     def rescan(self) -> None:
@@ -53,7 +53,7 @@ class PendingJobs:
         return (
             len(self._processes.pending) <= LARGE_FLEET_SIZE
             or clock.is_virtual  # Released runs must replay exactly.
-            or self._engine.epoch % LARGE_FLEET_SETTLE_EPOCHS == 1
+            or self._engine.epoch % LARGE_FLEET_SETTLE_EPOCHS == 1  # Income has just been paid.
             or self._membership != self._scanned
             or clock.elapsed_ns >= self._next_start_ns
         )

@@ -1,4 +1,8 @@
-"""Tracks a node's processes and allocates each a slot for its usage counters and balances."""
+"""Tracks a node's processes, and gives each a slot for its usage counters and balances.
+
+A process passes through `add`, `place`, `begin`, `end` and `forget`. A slot also names the *epoch*
+of the cluster lease that the process needs, or 0. A cell pauses it while that lease is invalid.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ if TYPE_CHECKING:
 _IS_ALIVE: Final = attrgetter("is_alive")
 
 _NO_LEASE: Final = 0xFFFFE
-"""The last lease generation before the 20-bit counter wraps, after a million lost leases."""
+"""An epoch that is never valid: a node would reach it only after a million lost leases."""
 
 
 class ProcessTable:
@@ -50,18 +54,18 @@ class ProcessTable:
         self.pending: dict[int, ProcessEntry] = {}
         self.awake: dict[int, ProcessEntry] = {}
         self.idle: dict[int, ProcessEntry] = {}
-        self._rested: dict[int, ProcessEntry] = {}
+        self._rested: dict[int, ProcessEntry] = {}  # Those that went idle since `drain_settled`.
         self.by_name: dict[str, ProcessEntry] = {}
         self.by_account: dict[tuple[str, str], dict[int, ProcessEntry]] = {}
         self.batch_sizes = Counter[str]()
         self.by_number: dict[int, ProcessEntry] = {}
         self.ended_uj = 0
-        self.capacity: Final = (slots.capacity - 1) // 2
+        self.capacity: Final = (slots.capacity - 1) // 2  # A moving process needs two slots.
         self._has_started: set[ProcessEntry] = set()
         self._started: list[ProcessEntry] = []
         self._exited: list[ProcessEntry] = []
         self.last_pid = last_pid
-        self._free: list[int] = []
+        self._free: list[int] = []  # The indexes of the slots that can be reused.
         self._leased: set[int] = set()
         """Indexes of the slots whose current or last process is a cluster job."""
         self._final_slots: dict[int, Slot] = {}

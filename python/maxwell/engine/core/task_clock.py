@@ -53,11 +53,11 @@ class TaskClock:
         self.idle_ns = 0
         self._sampled_ns = now_ns
         self._cpu_ns: dict[int, int] = {}
-        self._wanted_ns = 0
+        self._wanted_ns = 0  # The time in which it wanted a core, whether or not it had one.
         self._paused_ns = 0
         self._calling_ns = 0
         self._is_calling = False
-        self._work_before_idle_ns = 0
+        self._work_before_idle_ns = 0  # Its CPU time and waits for a core when `idle_ns` began.
 
     def add(self, activity: Activity, now_ns: int) -> None:
         """Takes a sample to stand for the time since the last one."""

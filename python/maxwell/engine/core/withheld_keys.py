@@ -30,7 +30,7 @@ _CALL_AROUND: Final = "a call went around the gateway, and the dollar limit with
 
 
 def with_withheld_key(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
-    """Gives a command's status an error, which stands unless a judge accepts its answer."""
+    """Blames a task's exit on a withheld key if the signs fit. Its judge may still accept it."""
     is_explained = status.error_kind in ("variable", "setup", "file", "hidden")
     if not entry.is_batch_job or is_explained or status.cause not in _OWN_ENDS:
         return status
@@ -45,7 +45,7 @@ def with_withheld_key(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
 
 
 def judges_key_problem(entry: ProcessEntry, output: bytes) -> str:
-    """Returns why a judge could not call its model; empty unless that shows, as most call none."""
+    """Returns why a judge could not call its model, or "". Most judges make no call anyway."""
     if blocked := _blocked_call(entry):
         return blocked
     names = entry.launch.withheld_keys

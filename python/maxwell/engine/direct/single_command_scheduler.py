@@ -45,15 +45,15 @@ class DirectScheduler:
         self._engine = engine
         self._ledger = engine.economy.ledger
         self._tariff = command_tariff(model, engine.config)
-        self._measured_uj = 0
+        self._measured_uj = 0  # The energy that was charged at measured, not modelled, power.
         self.has_power_cap: Final = has_power_cap
         self.slot: Final = CommandSlot(pid=PID)
         self.readable: list[int] = []
         self.overrun_max_uj = 0
         self._poller = select.poll()
         self._supervisor_ns = 0
-        self._epoch_ns = 0
-        self._forgiven = 0
+        self._epoch_ns = 0  # When the present epoch began.
+        self._forgiven = 0  # The part of `slot.rent_unpaid` that no longer counts.
 
     def place(self, entry: ProcessEntry) -> None:
         """Moves the command's initial funds from its account to its spendable balance."""

@@ -41,7 +41,7 @@ class CommandSlot(msgspec.Struct, kw_only=True):
     memory_bytes_max: int = 0
     memory_byte_ns: int = 0
     born_ns: int = 0
-    died_ns: int = 0
+    died_ns: int = 0  # The time of the latest charge, and so in the end that of the exit.
     bid_ppm: int = PRICE_PPM
     price_ppm: int = PRICE_PPM
     state: int = RUNNING
@@ -51,7 +51,7 @@ class CommandSlot(msgspec.Struct, kw_only=True):
     freed_bytes: int = 0
     # Fields that a cell's slot does not have.
     energy_pj: int = 0
-    held_bytes: int = 0
+    held_bytes: int = 0  # The memory that an exit would erase now.
     # Fields for compatibility with a cell's slot.
     returned: int = 0
     escrow: int = 0
@@ -67,7 +67,6 @@ class CommandSlot(msgspec.Struct, kw_only=True):
     discarded_bytes: int = 0
 
     def fund(self, credits: int) -> None:
-        """Adds credits to the command's spendable balance."""
         self.funded += credits
         self.purse += credits
 
@@ -103,7 +102,7 @@ class CommandSlot(msgspec.Struct, kw_only=True):
         self.purse -= paid
 
     def record_erasure(self, erasure: Erasure) -> None:
-        """Records the command's cumulative erasure."""
+        """Records the memory that the command has freed and still holds, for the erasure tax."""
         self.freed_bytes = max(self.freed_bytes, erasure.freed_bytes)
         self.held_bytes = erasure.held_bytes
 

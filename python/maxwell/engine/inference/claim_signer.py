@@ -84,18 +84,13 @@ class ClaimSigner:
         """Creates and signs a claim.
 
         Args:
-            pid: Process making the claim.
-            tier: Verification tier.
             nonce: Nonce issued by the node before the run.
             buyer_nonce: The order's nonce, or `NO_BUYER`.
-            model_digest: Digest of the model that ran.
             batch: Number of inputs.
             commitments: Input and output commitments.
             slice_id: Number of time slices that the process had run when it made the request.
-            epoch: Current epoch.
             expires_epoch: Last epoch in which the claim can be paid.
             fuel: Multiplication count, converted to fuel.
-            energy_uj: Metered energy.
             price_ppm: Price per multiplication, in millionths of a credit, or credits per reply.
             payee: ID of the account to pay.
             semantics: The model's format.
@@ -133,7 +128,6 @@ class ClaimSigner:
         return claim, SignedClaim.sign(claim, key)
 
     def discard_key(self, pid: int) -> None:
-        """Discards the key of an exited process."""
         self._keys.pop(pid, None)
 
     def _key(self, pid: int) -> Ed25519PrivateKey:

@@ -75,12 +75,10 @@ class ModelDimensions(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def run_ns(self, batch: int) -> int:
-        """Estimates the CPU time to run a batch."""
         fixed_ns = _RUN_FIXED_NS + self._commit_ns(batch)
         return fixed_ns + _RUN_NS_PER_KMAC * self.macs * batch // 1_000
 
     def prove_ns(self, batch: int) -> int:
-        """Estimates the CPU time to prove a batch."""
         per_input_ns = _PROVE_NS_PER_ELEMENT * self.activations + _PROVE_NS_PER_MAC * self.macs
         # Opening the weight commitment costs the same for any batch size.
         return _PROVE_FIXED_NS + _PROVE_NS_PER_MAC * self.macs + per_input_ns * batch

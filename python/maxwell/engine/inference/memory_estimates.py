@@ -77,6 +77,7 @@ def job_bytes(model: ProofModel, batch: int, *, openings: int, security: int = 1
     lookups = sum(_next_power_of_two(len(table.values)) for table in model.tables) + 256
     columns = lookups
     for op, shape in zip(model.ops, shapes[1:], strict=True):
+        # Rescaling drops `shift` bits, which the proof checks in *limbs* of a byte, by lookups.
         elements, limbs = _padded(shape, batch), op.requant.shift // 8
         lookups += (1 + limbs) * elements
         columns += (2 + limbs) * elements

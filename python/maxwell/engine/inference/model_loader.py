@@ -57,9 +57,7 @@ def load_models(
     """Loads a fleet's models into the run's model store and returns them by name.
 
     Args:
-        configs: The fleet's model definitions.
         base_dir: Base directory for relative paths.
-        store_dir: Directory of the run's model store.
         bytes_max: The prover's memory limit.
 
     Raises:

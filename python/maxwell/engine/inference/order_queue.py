@@ -42,7 +42,7 @@ class OrderQueue(ResolverState):
         """Number of undelivered orders for which each process has no attempts left."""
         self.undelivered: Counter[int] = Counter()
         """Number of orders each process has returned since it was last paid."""
-        self.next = 0
+        self.next = 0  # The first index not yet assigned. Indices run through each round in turn.
         self.paid = 0
         self._attempted: dict[int, set[int]] = {}
         """Indices of the undelivered orders each process has attempted."""
@@ -69,7 +69,6 @@ class OrderQueue(ResolverState):
         return f"{self._keys[batch]}:{round_index}"
 
     def forget(self, process: int | str) -> None:
-        """Discards the state of an exited process."""
         pid = int(process)
         for index in self._attempted.pop(pid, ()):
             self.attempts.get(index, {}).pop(pid, None)

@@ -126,7 +126,6 @@ class OrderBook:
     Args:
         rewards: The fleet's rewards. Those that do not pay for inferences are ignored.
         ledger: Ledger that holds the sponsors' escrows.
-        models: Models keyed by name.
         base_dir: Base directory for input paths.
         cluster_id, node_key: The 32-byte values that claims must contain.
         entropy: Returns 32 bytes for a purpose label. They are unpredictable, except in
@@ -194,7 +193,6 @@ class OrderBook:
             yield name, reward.queue
 
     def forget(self, pid: int) -> None:
-        """Discards the state of an exited process."""
         for reward in self._rewards.values():
             reward.queue.forget(pid)
 
@@ -208,11 +206,8 @@ class OrderBook:
         """Assigns a process its next inference request, requeueing any unfinished request.
 
         Args:
-            pid: Requesting process.
             process_id: Hash of the process's public key.
-            reward: Name of the reward to take the order from.
             payee: ID of the process's account.
-            epoch: Current epoch.
             epochs: Number of further epochs for which the order is valid.
 
         Raises:
@@ -271,7 +266,6 @@ class OrderBook:
 
         Args:
             pid: Process assigned to the request. It must still be funded in the ledger.
-            signed: The submitted claim.
             verified: Digest of the claim whose proof was verified. No other claim counts as
                 verified.
             epoch: Epoch in which the claim was submitted.

@@ -46,7 +46,6 @@ class Prover:
     Args:
         directory: Model store directory.
         digests: Digests of the models to load.
-        environ: Environment of the subprocess.
         memory_bytes: Memory limit of the subprocess. Exceeding it does not affect the node.
     """
 

@@ -122,7 +122,6 @@ class BpfObject:
         return _call(f"inspect the BPF map {name}", "bpf_map__value_size", self._map(name))
 
     def lookup(self, name: str, key: bytes) -> bytes:
-        """Returns an element of a map."""
         value = ctypes.create_string_buffer(self.value_bytes(name))
         _call(f"read the BPF map {name}", "bpf_map_lookup_elem", self.descriptor(name), key, value)
         return value.raw
@@ -134,7 +133,6 @@ class BpfObject:
         _call(action, "bpf_map_update_elem", self.descriptor(name), key, value, 0)
 
     def delete(self, name: str, key: bytes) -> None:
-        """Removes an element from a map."""
         _call(f"update the BPF map {name}", "bpf_map_delete_elem", self.descriptor(name), key)
 
     def attach(self, name: str) -> None:

@@ -138,6 +138,7 @@ class BpfScheduler:
             BpfError: Linux rejected the scheduler, for example because another one is attached.
         """
         self._program.detach()
+        # `cell_cpus` lists the usable CPUs by shared cache, and `domains` has each cache's range.
         places = read_places(self._cpu_count)
         usable = sorted((places[cpu].domain, cpu) for cpu in self._cpus if places[cpu].is_online)
         if not usable:

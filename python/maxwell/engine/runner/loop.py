@@ -36,7 +36,6 @@ class FleetRunner:
     """Runs one fleet to completion.
 
     Args:
-        fleet: the fleet configuration.
         journal: receives events, warnings and process output.
         resolvers: custom resolvers by reward name.
         streams: standard streams for a single-process run; None provides no input.

@@ -114,9 +114,7 @@ def price_fleet(
     """Returns the fleet with every reward priced in credits, running trials as needed.
 
     Args:
-        fleet: the validated configuration.
         model: converts usage to energy.
-        run: runs a trial fleet.
         directory: an empty directory for copies of writable directories.
         resolvers: custom resolvers by reward name.
         on_trial: called before each trial.
@@ -260,6 +258,7 @@ class _StopCondition:
 
 def _is_steady(first: ProcessView, latest: ProcessView) -> bool:
     """Returns whether startup adds at most 10% to the mean cost per result."""
+    # The mean cost of all results is compared with that of the results since `first`.
     more, more_uj = latest.results - first.results, latest.energy_uj - first.energy_uj
     return more > 0 and 10 * latest.energy_uj * more <= 11 * more_uj * latest.results
 

@@ -39,7 +39,7 @@ def finish_run(
     gpu_interval_uj = sum(process.gpu.interval_uj for process in processes if process.gpu)
     reading = replace(reading, interval_uj=reading.interval_uj + gpu_interval_uj)
     uncollected = sum(process.uncollected_uj for process in processes)
-    conserved = (
+    conserved = (  # Every credit is accounted for, and every µJ of a process is paid or owed.
         credits.conserved
         and split.processes == credits.burned + uncollected
         and split.metered == split.processes + split.idle + split.system + split.unattributed

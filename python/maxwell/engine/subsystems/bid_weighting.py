@@ -1,7 +1,9 @@
 """Weights each bidder's bids by its recent verified bits per joule (`quality_bits_per_joule`).
 
 `market.bid_multiplier` has the formula and its `Quality`. A *bidder* is an account, or one job of
-a daemon's default account. *Bits* score the results and predictions that rewards have verified.
+a daemon's default account. *Bits* score the results and predictions that rewards have verified,
+in units of 2^-32 (`_q32`). A bidder without rewards can earn none, so its history is cleared
+whenever it prints *novel* output, and its multiplier falls only while it repeats itself.
 """
 
 from __future__ import annotations
@@ -87,14 +89,14 @@ class _Bidder:
 
 
 class _Earners:
-    """The bidders that have processes and earn bits with model calls.
+    """Averages the bidders that earn bits with model calls, which are rated against each other.
 
     Attributes:
         average_q32: their bits per joule, as of the latest `take_outdated`; None without any.
     """
 
     def __init__(self) -> None:
-        self._windows: dict[_BidderKey, tuple[int, int]] = {}
+        self._windows: dict[_BidderKey, tuple[int, int]] = {}  # Each one's recent bits and µJ.
         self._gained_q32 = 0
         self._used_uj = 0
         self.average_q32: int | None = None

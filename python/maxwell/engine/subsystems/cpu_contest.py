@@ -142,7 +142,7 @@ class CpuContest:
             rival.is_proven = has_results[name] and not rival.is_behind
 
     def _share(self, rivals: list[Rival], income: int, elapsed_ns: int) -> None:
-        """Gives each rival its share of what they have spent together, and of what went unused.
+        """Adds to each allowance its share of the rivals' spending, or more if some went unused.
 
         If credits are scarce, each unproven rival is held to its share. Otherwise only one that is
         behind is, and it may still use the cores that others leave free. The rest are unlimited.

@@ -54,7 +54,7 @@ class CreditScarcity:
 
 
 class CoreDemand:
-    """The recent demand for a node's cores. An outsider is a job that belongs to no rival.
+    """The recent demand for a node's cores. An *outsider* is a job outside all competing batches.
 
     Attributes:
         busy_cores: the cores that all jobs wanted at the latest survey.
@@ -67,9 +67,9 @@ class CoreDemand:
         self.full_mw: Final = cores * core_power_mw
         self.busy_cores = 0
         self.has_busy_outsider = False
-        self._surveyed_ns = 0
-        self._full_ns = -MEMORY_NS
-        self._outsider_ns = -MEMORY_NS
+        self._surveyed_ns = 0  # The latest survey, which stands for the present.
+        self._full_ns = -MEMORY_NS  # The latest at which every core was wanted.
+        self._outsider_ns = -MEMORY_NS  # The latest at which an outsider was busy or broke.
 
     @property
     def was_full(self) -> bool:

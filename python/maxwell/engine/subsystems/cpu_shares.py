@@ -1,6 +1,8 @@
 """Divides scarce CPU time among a node's judged batches by their weights.
 
-This module assigns each job to its rivals, and charges them for its CPU time. At each settlement:
+A *rival* is a batch or payer that competes with others in a *contest* for one *prize*: the cores,
+or one account's income. A job belongs to at most two rivals, and its CPU time is taken from their
+*allowances* of energy, starting with its expected cost in advance. At each settlement:
 
 1. `cpu_scarcity` tells whether credits or cores are scarce.
 2. `cpu_contest` gives each rival an allowance, which limits the tasks that it starts.
@@ -94,7 +96,7 @@ class CpuShares(Subsystem):
         return min(limits, default=None)
 
     def keeps_little(self, entry: ProcessEntry) -> bool:
-        """Returns whether a job gets no more than it needs, because it could not give it back."""
+        """Returns whether a job's balance must stay small, as a full one would defeat slowing."""
         if not self._may_slow(entry):
             return False
         if self._credits.is_scarce(entry.config.account):

@@ -46,8 +46,8 @@ class FairShares:
         self._payers = engine.economy.ledger.dollar_payers
         self._leads_ns: dict[str, int] = {}
         """The CPU time beyond its share of each dollar-only payer that has jobs."""
-        self._counted_ns: dict[int, int] = {}
-        self._used_ns = Counter[str]()
+        self._counted_ns: dict[int, int] = {}  # Each job's CPU time when it was last counted.
+        self._used_ns = Counter[str]()  # Each payer's CPU time since `_refilled_ns`.
         self._refilled_ns = 0
 
     def on_exit(self, entry: ProcessEntry, slot: Slot) -> None:
@@ -67,6 +67,7 @@ class FairShares:
 
     def _count(self, entry: ProcessEntry, slot: Slot) -> str:
         name = self._grants.root_account(entry.config.account)
+        # An older job that has never been counted starts from its present CPU time.
         before_ns = 0 if slot.born_ns >= self._refilled_ns else slot.cpu_ns
         self._used_ns[name] += slot.cpu_ns - self._counted_ns.get(entry.pid, before_ns)
         self._counted_ns[entry.pid] = slot.cpu_ns
@@ -93,7 +94,7 @@ class FairShares:
         """Updates the leads, and returns the credits of the payers that must leave others room."""
         wanted_ns = self._wanted_ns(elapsed_ns)
         shares_ns = _divide(self._engine.config.cells * elapsed_ns, wanted_ns)
-        # A loaded host gives the node less time than its cores have.
+        # Leads count against the time really used: a loaded host gives less than the cores have.
         due_ns = _divide(self._used_ns.total(), wanted_ns)
         total_ns = wanted_ns.total()
         rations: dict[str, int] = {}
@@ -101,8 +102,9 @@ class FairShares:
             lead_ns = before_ns + self._used_ns[name] - due_ns.get(name, 0)
             lead_ns = self._leads_ns[name] = max(-LEAD_NS_MAX, min(LEAD_NS_MAX, lead_ns))
             if len(wanted_ns) > 1 and (share_ns := shares_ns.get(name, 0)) < wanted_ns[name]:
-                # More jobs spend a ration sooner, so their payer starts each interval behind.
+                # More jobs spend a ration sooner, so demand above the mean counts as a lead.
                 lead_ns += CORRECTION_NS * (len(wanted_ns) * wanted_ns[name] - total_ns) // total_ns
+                # The ration buys the share, less this interval's part of the lead.
                 time_ns = share_ns - lead_ns * min(elapsed_ns, CORRECTION_NS) // CORRECTION_NS
                 time_ns = max(share_ns // CORRECTION_FACTOR_MAX, time_ns)
                 time_ns = min(share_ns * CORRECTION_FACTOR_MAX, time_ns)
@@ -128,7 +130,7 @@ class FairShares:
             for entry in self._processes.idle.values():  # A job that wins no core looks idle.
                 if entry.slot is not None and STATES.get(entry.slot.state) in _RUNNABLE:
                     wanted_ns[self._grants.root_account(entry.config.account)] += elapsed_ns
-        return wanted_ns | self._used_ns
+        return wanted_ns | self._used_ns  # The larger of the two, for each payer.
 
     def _rents(self, rations: Mapping[str, int]) -> Counter[str]:
         """Returns the rent per second of each rationed payer."""

@@ -58,7 +58,8 @@ class CardUsage:
     """A card's energy above idle since the reading `start`.
 
     Attributes:
-        energy_uj: never decreases. Later readings are set off against an estimate that it includes.
+        energy_uj: the measured energy, plus an estimate during a gap. It never decreases, so after
+            too high an estimate it stands still until the readings have caught up.
     """
 
     def __init__(self, start: Reading, limit_mw: int) -> None:
@@ -66,11 +67,11 @@ class CardUsage:
         self.limit_mw: Final = limit_mw
         self.energy_uj = 0
         self.is_shared = bool(start.pids) or start.idle_shared
-        self._power_mw = 0
-        self._unknown_uj = 0
+        self._power_mw = 0  # The latest known power above idle.
+        self._unknown_uj = 0  # The most that the present gap may hide.
         self._mismatch_percent = 0
         self._own_pids: set[int] = set()
-        self._unknown_pids: dict[int, int] = {}
+        self._unknown_pids: dict[int, int] = {}  # How many readings in a row have named each.
 
     @property
     def _measured_uj(self) -> int:
@@ -89,7 +90,7 @@ class CardUsage:
         return self.reading.gaps - self._start.gaps + (self._start.gap is not None)
 
     @property
-    def interval_uj(self) -> int:
+    def interval_uj(self) -> int:  # The error margin of `energy_uj`.
         percent = max(100 if self.is_shared else SENSOR_ERROR_PERCENT, self._mismatch_percent)
         step_uj = (self.reading.idle_mw or 0) * POLL_NS // PJ_PER_UJ  # The counter's resolution.
         gap_uj = max(self.estimated_uj, self._unknown_uj)
@@ -368,7 +369,7 @@ class GpuBilling(Subsystem):
             self._ledger.statement(entry.pid).balance - entry.funds.parked_credits - charges.owed_uj
         )
         left, room = balance + self._in_account(entry), entry.funds.refill_max(self._ledger)
-        can_repay = (
+        can_repay = (  # Future income could reach the job, and its limits cover the debt.
             self._has_income(entry)
             and entry.funds.within_reservation(1) > 0
             and (room is None or balance + room > 0)

@@ -57,18 +57,18 @@ class HostLimits(Subsystem):
         """Those that have not opened their descriptors yet."""
         self._starting: dict[int, ProcessEntry] = {}
         """Those whose processes may not all exist yet."""
-        self._starting_tasks = 0
+        self._starting_tasks = 0  # The Linux processes and threads that they are expected to need.
         self._refused: dict[int, tuple[ProcessEntry, Callable[[], None]]] = {}
-        self._lone_attempts = Counter[int]()
+        self._lone_attempts = Counter[int]()  # By pid, the retries while no other job was running.
         self._retried: ProcessEntry | None = None
         """The refused job that is being tried again. Those in `_refused` await its outcome."""
-        self._retry_at_ns = 0
+        self._retry_at_ns = 0  # An exit or a successful retry resets it, so the next goes at once.
 
     def shortage(self, entry: ProcessEntry) -> str:
         """Names the limit that a job must wait for; empty if it may start."""
         if not (entry.capabilities.tasks and self._commands):
             return ""
-        for refused, _ in self._refused.values():
+        for refused, _ in self._refused.values():  # While Linux refuses one job, all others wait.
             return refused.waits.shortage
         if self._retried is not None and self._retried.waits.shortage:
             return self._retried.waits.shortage  # Jobs start in order.

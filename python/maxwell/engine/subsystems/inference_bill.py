@@ -1,4 +1,4 @@
-"""Billing for the inferences and proofs that the host runs for processes."""
+"""Bills the prover's CPU time against what a call has prepaid; `inference_jobs` has the calls."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ class InferenceCall(msgspec.Struct, kw_only=True):
     model: RunModel | RunTransformer
     tier: Tier
     batch: int
-    issued: IssuedOrder | None = None
-    stage: str = "run"
+    issued: IssuedOrder | None = None  # The sponsor's order that the call serves, if any.
+    stage: str = "run"  # `run` and then `prove` for an inference; `check` or `audit` for a result.
     epoch: int = 0
     """The epoch in which the call was made."""
     cpu_ns: int = 0
@@ -167,7 +167,6 @@ class InferenceBill:
         count: int = 1,
         charged: int = 0,
     ) -> None:
-        """Logs a `refused_claim` event."""
         self._engine.journal.event(
             "refused_claim",
             self._engine.clock.elapsed_ns,

@@ -1,4 +1,7 @@
-"""Determines which models a process may run and the prepayment for each call."""
+"""Determines which models a process may run, and what it must prepay for each inference call.
+
+A prepayment is a multiple of the estimated energy. `inference_jobs` explains orders and tiers.
+"""
 
 from __future__ import annotations
 

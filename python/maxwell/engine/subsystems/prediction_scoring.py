@@ -61,7 +61,6 @@ class PredictionSubsystem(Subsystem):
         return self._directory / f"stream-{stream.digest}"
 
     def on_start(self) -> None:
-        """Logs the configured prediction rewards."""
         self.log_questions((*self._questions.streams, *self._questions.predicates))
 
     def log_questions(self, questions: Iterable[Stream | Predicate]) -> None:

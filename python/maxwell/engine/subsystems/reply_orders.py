@@ -1,9 +1,10 @@
 """Pays commands for language model replies that they compute and prove themselves.
 
-A command first commits to its reply, and the node signs a claim that binds the reply to the order.
-At tier T2 the node then locks a stake and draws whether the reply must be proved; at T3 and T4 it
-always must. The proof's context is the claim's digest. A locked stake is returned only together
-with a payment. Every other end of the order forfeits it to the sponsor.
+An *order* is a prompt whose reply a sponsor pays for. A command first commits to its reply, and the
+node signs a *claim* that binds the reply to the order. At tier T2 (random audits) the node then
+locks a stake and draws whether the reply must be proved; at T3 and T4 it always must. The proof is
+valid only for the claim's digest, its `context`. A locked stake is returned only with a payment,
+which sets the order's `nullifier`. Every other end of the order forfeits it to the sponsor.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ def is_drawn(entropy: bytes, probability_ppm: int) -> bool:
 
 
 def _check_deliverable(terms: ReplyTerms, reply_length: int) -> None:
-    """Raises `ApiError` if refreshes have made the model's proofs too large to deliver."""
+    """Raises `ApiError` if the proof would be too large; refreshing a commitment enlarges it."""
     model = terms.model.stored
     try:
         model.check_proof_size(len(terms.request.tokens), reply_length, REPLY_PROOF_BYTES_MAX)
@@ -63,7 +64,6 @@ class ReplyOrders:
 
     Args:
         orders: the order book, whose `on_requeue` this class sets.
-        signer: signs claims.
         entropy: returns 32 bytes that no command can predict.
     """
 

@@ -30,7 +30,6 @@ class StatsSampler(Subsystem):
     """Publishes the node's metrics each time spending is recorded in the ledger.
 
     Args:
-        energy: the node's energy meter.
         reserve_ppm: the price to report before the first slice.
         duration_ns: the run's time limit, if any.
         heat: returns the thermal metrics; None without a sensor.
@@ -63,12 +62,12 @@ class StatsSampler(Subsystem):
         self._energy = energy
         self._duration_ns = duration_ns
         self._heat = heat
-        self._last_power = (0, 0)
+        self._last_power = (0, 0)  # The metered µJ and the time of the last `_update_power`.
         self.slice_price_ppm = reserve_ppm
         self.power_mw = 0
         self.cpu_power_mw = 0
         self._last_gpu_uj = self._gpu_mw = 0
-        self._gpu_window = (0, 0)
+        self._gpu_window = (0, 0)  # The GPUs' µJ and the time at which their window began.
         self.metered_uj = 0
         self.has_published = False
         self.setup = NO_ENERGY

@@ -48,7 +48,7 @@ EPOCHS_PER_READING: Final = 5
 BLIND_CAP_PPM: Final = 300_000
 BLIND_FALL_PPM: Final = 20_000
 """Cap reduction per epoch after a sensor failure, equal to 20% per second."""
-BLIND_H: Final = 0.8
+BLIND_H: Final = 0.8  # The least heat that pricing assumes after a sensor failure; see `_heat`.
 CAP_STEP_PPM: Final = 50_000
 """Minimum change in the power cap that is logged as an event."""
 RESISTANCE_K_PER_W: Final = 0.02
@@ -208,7 +208,7 @@ class NodeHeat:
         else:
             return self._law.ln_price
         assert target_ln_price(settings, h, h) >= 0, "a single node has no relative term"
-        return self._law.step(dt_s, h, h)
+        return self._law.step(dt_s, h, h)  # The node's own heat stands in for that of its peers.
 
     def _heat(self, t_c: float) -> float:
         """Returns `h`: 0 at `reference_c`, 1 at `trip_c`, and at most 2."""

@@ -66,7 +66,7 @@ class UserPauses(Subsystem):
         self._reserves = reserves
         self._rescan = rescan
         self._queues: dict[ProcessEntry, _Queue] = {}
-        self._urgent_until_ns = 0
+        self._urgent_until_ns = 0  # One epoch after the latest change; see `needs_poll`.
         self.on_change: Callable[[PauseEvent, ProcessEntry], None] = lambda event, entry: None
         self.before_resume: Callable[[ProcessEntry], None] = lambda entry: None
 
@@ -155,7 +155,7 @@ class UserPauses(Subsystem):
                 self.before_resume(entry)
                 self._set(entry, None)
                 self._announce("resumed", entry)
-        elif entry.job.paused_by not in {role, "owner"}:
+        elif entry.job.paused_by not in {role, "owner"}:  # The owner's pause outranks a holder's.
             queue.is_tentative = not entry.job.is_paused_by_user
             self._set(entry, role)
 

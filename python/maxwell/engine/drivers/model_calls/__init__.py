@@ -1,9 +1,13 @@
 """Connects commands and VMs to the model gateway, and bills their calls.
 
-`call_scheduler` commits reservations in groups. In a cluster, one beyond the node's offline share
-also waits for replication (`takeover_gate`). A job that ends during a call exits once the reply has
-been billed (`last_replies`). A node's engine is not woken for an ordinary settlement unless one of
-its calls waits (`gateway.shared.doorbell`). It reads it before any other input, within an epoch.
+A call's *steps* are `reserved` and then `settled`, or else `refused`; `step.amount` is its energy
+and dollars. `step.purse` names a sub-budget or is 0, and `step.number` is 0 if the call never asked
+for funds. `entry.owner` is the job that uses a sandbox, and whose limits apply to its calls.
+
+`call_scheduler` commits reservations in groups. In a cluster, a large one also waits for
+replication (`takeover_gate`). A job that ends during a call exits once the reply has been billed
+(`last_replies`). The gateway does not wake a node's engine for an ordinary settlement unless a call
+waits (`gateway.shared.doorbell`). The engine reads it within an epoch, before any other input.
 
 Model calls and CPU time share one budget, because separate ones would either exceed the intended
 total or stop a run while one was partly unused. Payments for calls fund no basic income, which

@@ -1,4 +1,8 @@
-"""A command's bids for turns at the limits on model calls."""
+"""Tells the gateway's scheduler what a job bids for a *turn*: the next call at a rate limit.
+
+A winner pays a *premium* from its balance. A judged batch is also a *rival* of others, so that its
+calls may be *slowed* for a better batch, but no longer than its *patience*, which clients tolerate.
+"""
 
 from __future__ import annotations
 
@@ -124,7 +128,10 @@ class CallBids:
 
     @property
     def is_killed(self) -> bool:
-        """A time limit counts, because its clock stood still while the job's calls yielded."""
+        """Whether a kill or its time limit ended the job's calls, so that no wait is to blame.
+
+        A time limit counts, because its clock stood still while the calls yielded to other batches.
+        """
         task = self._task
         has_request = task.job.kill_reason is not None or task.kill_status is not None
         return has_request or self._entry.call_status.has_timed_out
@@ -143,7 +150,7 @@ class CallBids:
 
 
 def _payers(entry: ProcessEntry, economy: Economy) -> tuple[Hashable, ...]:
-    """Returns the account and the root grant of a job, without the account that jobs share."""
+    """Returns the account and root grant under which a job bids, without the default account."""
     config, common = entry.config, economy.common_account
     if config.home_account:
         is_common = split_account(config.home_account).name == common

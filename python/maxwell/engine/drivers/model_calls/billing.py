@@ -1,14 +1,12 @@
 """Bills a command's model API calls, enforces its spending limits and logs each call.
 
-The gateway reports each *step* of a call to `on_step`: `reserved` and later `settled`, or else
-`refused`. `context.mode` is `command`, `fleet` or `node`. Other terms:
+The gateway reserves and charges through `energy` and `dollars`, and reports each step of a call to
+`on_step`. `context.mode` is `command`, `fleet` or `node`. Other terms:
 
-- A sandbox's calls count against the limits of its *owner*, the job that is using it.
 - The *payer* is the account or grant. If a `home_account` is set, it is on another node.
 - A *hard* limit reserves each call's worst case. A *soft* one only stops new calls.
 - A *blocker* is a shared limit, or a provider's error, that has stopped a call.
-- `step.purse` is 0 for the job's own budget, and otherwise names a sub-budget. `step.number` is 0
-  for a call that was refused before it asked for funds.
+- Calls that wait for a limit that jobs share stand in its *queue*, which a job must first join.
 - An `UNCOUNTED` request has no price. An *unconfirmed* call (not `counted`) has reported no usage.
 """
 
@@ -110,7 +108,7 @@ class ModelCalls(PurseOwner):
         )
         self.dollars: Final = CallDollars(ledger, entry, self._payer_limits())
         self._job_number = (entry.owner or entry).number
-        self._has_stale_queues = False
+        self._has_stale_queues = False  # Whether a sandbox is still in its last owner's queues.
         self._payer: RemotePayer | None = None
         self._requires_price = self.dollars.ceiling is not None
         """Whether the gateway refuses unpriced models, which is decided when the command starts."""
@@ -589,7 +587,8 @@ class ModelCalls(PurseOwner):
             bill.requests = sum(model.calls for model in models)
 
     def _track_lost_time(self, step: CallStep, call: Call) -> None:
-        # On this clock, the overlap of two discarded replies is excused only once.
+        """Keeps the time spent on a reply that the gateway discarded out of the time limit."""
+        # This clock omits excused time, so the overlap of two such replies is excused only once.
         now_ns = self._context.now_ns - self._entry.call_status.held_ns
         if call.reserved_at_ns is None:
             call.reserved_at_ns = now_ns

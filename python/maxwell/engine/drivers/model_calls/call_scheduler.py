@@ -1,6 +1,8 @@
 """Retries the model calls that wait, and commits reservations in groups.
 
-A turn of the event loop serves only the jobs that can make progress, however many are waiting.
+To *serve* a job is to let it try its waiting calls again. A turn of the event loop serves only the
+jobs that can make progress: those next in the queue of a shared limit (a grant, an account or a
+batch's total) that has `_changed`. Every `RETRY_NS`, all queues and unqueued calls are tried too.
 """
 
 from __future__ import annotations
@@ -61,7 +63,7 @@ class CallScheduler:
         """The jobs with a waiting call, by their number in the gateway."""
         self._unqueued: dict[int, ServedJob] = {}
         """Those with a call that no shared limit will retry."""
-        self._uncommitted: dict[int, ServedJob] = {}
+        self._uncommitted: dict[int, ServedJob] = {}  # Those with a reservation to commit.
         self._stopping: dict[int, ServedJob] = {}
         self._retry_at_ns = 0
 

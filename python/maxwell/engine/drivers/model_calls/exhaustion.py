@@ -120,7 +120,7 @@ class Exhaustion:
                 self._on_refused(step, now_ns, is_looping=is_looping)
 
     def _follow_loops(self, step: CallStep, now_ns: int) -> None:
-        """A key has no process to stop, and a sandbox is driven from outside."""
+        """Follows a command's loops. A key or sandbox is not stopped, but an owner is told."""
         entry = self._entry
         if not (entry.config.is_key or entry.config.sandbox):
             self.loop.on_step(step, now_ns, is_in_flight=bool(self._in_flight))

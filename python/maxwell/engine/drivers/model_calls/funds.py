@@ -1,6 +1,8 @@
 """Reserves and charges the energy and dollar costs of a command's model API calls.
 
-Both classes implement `maxwell.gateway.engine.funds.budget.Funds`.
+Both classes implement the gateway's `Funds`. It checks `room`, calls `hold` for a call's worst
+case, and afterwards `spend` for the real cost and `release` for the rest. *Borrowed* dollars are
+those of recorded replies that a job reuses: they count against its own limit, but nobody pays.
 """
 
 from __future__ import annotations
@@ -281,8 +283,6 @@ class CallEnergy(_CallFunds):
 
     Args:
         ledger: the ledger in which the process is funded.
-        entry: the process.
-        balance: access to the process's balance.
         is_paid: whether the energy is paid for; otherwise it is only counted.
         uses_account: whether the account may pay.
 
@@ -307,7 +307,7 @@ class CallEnergy(_CallFunds):
         self._is_remote = bool(
             entry.config.home_share or (entry.config.sandbox and entry.config.home_node)
         )
-        self._ceiling_credits = 0
+        self._ceiling_credits = 0  # What an account on another node can pay in all.
         self.is_paid = is_paid
         self.account_paid = 0
         self.pending = 0
@@ -316,8 +316,8 @@ class CallEnergy(_CallFunds):
         """The part of the next spending that will be waived."""
         self._outside_held = 0
         """Energy reserved from the account, or against `energy_max` if calls are not charged."""
-        self._purse_held = 0
-        self._purse_paid = 0
+        self._purse_held = 0  # Credits that have left the balance for calls in flight.
+        self._purse_paid = 0  # Credits that the balance has paid for settled calls.
         self._premium_due = 0
         """The part of `pending` that pays for turns in the auction."""
         self._unrecorded = 0

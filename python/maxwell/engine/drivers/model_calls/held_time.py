@@ -58,7 +58,7 @@ class HeldTime:
             self._add(entry, sample, now_ns)
 
     def excuse(self, entry: ProcessEntry, lost_ns: int) -> None:
-        """Adds the time that a job has lost to a discarded reply."""
+        """Adds the time lost to a reply that the gateway discarded, to repeat its call."""
         entry.call_status.held_ns += lost_ns
         if self._processes().live_count == 1:
             self.common_ns += lost_ns
@@ -74,6 +74,7 @@ class HeldTime:
     def _add(self, entry: ProcessEntry, sample: _Sample, now_ns: int) -> int:
         slot, elapsed_ns = self._processes().slot(entry), now_ns - sample.at_ns
         used_ns = 0 if sample.cpu_ns is None else max(0, slot.cpu_ns - sample.cpu_ns)
+        # If this is negative, the job was busy throughout, and the excess carries over.
         idle_ns = elapsed_ns - sample.busy_ns - used_ns * _BUSY_FACTOR
         sample.at_ns, sample.cpu_ns = now_ns, slot.cpu_ns
         sample.busy_ns = min(_BUSY_NS_MAX, max(0, -idle_ns))

@@ -1,4 +1,7 @@
-"""Counts the calls that a hard limit hindered and that `--soft-limit` would have let through."""
+"""Counts the calls that a hard dollar limit refused, cut short or delayed for long.
+
+Only those count that `--soft-limit` would have let through, so that the bill can recommend it.
+"""
 
 from __future__ import annotations
 

@@ -39,7 +39,6 @@ class CallHold:
     """Decides whether one command's calls must wait for the operator.
 
     Args:
-        entry: the command.
         on_change: called when a hold begins or is released.
     """
 
@@ -47,7 +46,7 @@ class CallHold:
         self._entry = entry
         self._on_change = on_change
         self._hold: _Hold | None = None
-        self._reserve_uj: int | None = None
+        self._reserve_uj: int | None = None  # What the hold may cost in rent; None if unlimited.
         self._frozen_at_uj: int | None = None
         """The command's `local_uj` when it began to spend the pause reserve."""
         self._allowed: set[int] = set()

@@ -33,7 +33,7 @@ class LastReplies:
     def __init__(self, process: GatewayProcess) -> None:
         self._process = process
         self._exits: dict[ProcessEntry, Callable[[], None]] = {}
-        self.is_skipped = False
+        self.is_skipped = False  # Whether the user has given up, so that worst cases are billed.
         self.delivering: Final[dict[ProcessEntry, None]] = {}
         self.awaits_forwarded = False
 

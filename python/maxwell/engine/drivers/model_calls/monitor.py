@@ -29,7 +29,6 @@ class CallMonitor:
     """Gives each warning about one command's model calls once.
 
     Args:
-        entry: the command.
         publish: receives each warning after it has been added to the command's.
 
     Attributes:

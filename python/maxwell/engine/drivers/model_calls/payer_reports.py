@@ -1,4 +1,8 @@
-"""Sends the reports of a node's cluster jobs, in one group for each node that has accounts."""
+"""Groups the reports on model calls that jobs send to their accounts' home nodes.
+
+Each such process has a `RemotePayer`, which writes its reports and takes the answers. An answer may
+grant a *lease*, an amount to spend without asking, which a last report must return after the exit.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +50,7 @@ class PayerReports:
         self._payers: dict[int, RemotePayer] = {}
         self._by_job: dict[int, list[RemotePayer]] = {}
         self._last_reports: dict[int, _LastReport] = {}
-        self._last_numbers = count(-1, -1)  # A judge or sandbox keeps its process number.
+        self._last_numbers = count(-1, -1)  # Negative, as a judge or sandbox reuses its number.
         self._checked_ns = 0
 
     def add(self, payer: RemotePayer) -> None:

@@ -67,7 +67,7 @@ def refused_call(
     options: dict[str, int] = {}
 
     def raised(base_uj: int, missing_uj: int) -> int:
-        # CPU time differs between runs, so the suggestion allows for twice what was used.
+        # CPU time varies, so allow for twice what was used, and for the tenth kept for shutdown.
         more_uj = (missing_uj + entry.bill.local_uj) * SHUTDOWN_DIVISOR // (SHUTDOWN_DIVISOR - 1)
         return _round_up(base_uj + more_uj + 1)
 
@@ -94,7 +94,7 @@ def refused_call(
     if missing := _missing(needed.energy_uj, energy.limit):
         options["energy_max"] = raised(config.energy_max_uj or 0, missing)
     lacks_energy = missing or _missing(needed.energy_uj, energy.payer)
-    is_total = (
+    is_total = (  # Its `spend_max` is only its batch's total, so raising it would not help.
         shared_limit and config.spend_max_microusd == config.total_spend_max_microusd is not None
     )
     if (missing := _missing(needed.cost_microusd, cost.limit)) and not is_total:

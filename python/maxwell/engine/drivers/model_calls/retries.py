@@ -1,4 +1,7 @@
-"""Recognises a command that does nothing but repeat model calls that can never fit its limit."""
+"""Decides when to stop a command whose model calls are refused for good.
+
+`FutileRetries` recognises one that only repeats them, and `FinishingTime` waits while one works.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +60,7 @@ class FutileRetries:
         self._repeats += 1
         elapsed_ns, used = now_ns - self._since_ns, cpu.since(self._since_cpu)
         allowed_ns = self._repeats * _RETRY_CPU_NS + elapsed_ns // IDLE_CPU_DIVISOR
-        if not is_repeat or used.own_ns > allowed_ns:
+        if not is_repeat or used.own_ns > allowed_ns:  # It did something else, so start again.
             self._since_ns, self._since_cpu, self._repeats = now_ns, cpu, 0
             return False
         # A busy sandbox may be scoring another sample, or running a process that never ends.
@@ -90,7 +93,7 @@ class FinishingTime:
         self._is_over = is_over
 
     def on_refusal(self) -> None:
-        """Ends the time if a period that only the command itself has earned brings a refusal."""
+        """Ends the time if this period was granted for CPU time that now proves to be retries."""
         self._is_over |= not self._may_call
 
     def poll(self, now_ns: int, cpu: CpuTime) -> bool:

@@ -1,5 +1,7 @@
 """Sizes and tracks one job's part of the funds that its account has leased to this node.
 
+A job whose account is on another node, the *payer*, may spend its part without asking. Each of its
+periodic reports calls `request` for a part that suits its recent calls, and the answer `renew`.
 The parts are divided anew with each group of reports. They are not pooled in between, because the
 bill of each job on a lost node must cover its invoice, and those bills must add up to the lease.
 """
@@ -76,7 +78,8 @@ class SpendingLease:
             return full
         left = (self.ceiling - spent).at_most(full)
         self.ceiling = spent + left
-        return left if fits(low, astuple(left)) else full  # A new ceiling costs a checkpoint.
+        # Keep what is left unless it is below `low`, because a new ceiling costs a checkpoint.
+        return left if fits(low, astuple(left)) else full
 
     def renew(self, ceiling: Amount | None) -> None:
         """Applies the answer to `request`. It expires before the payer can write it off."""

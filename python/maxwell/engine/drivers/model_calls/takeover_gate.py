@@ -48,8 +48,8 @@ class GatedCalls:
 
     def __init__(self, gate: TakeoverGate, entry: ProcessEntry, energy: CallEnergy) -> None:
         self._gate, self._entry, self._energy = gate, entry, energy
-        self._export = 0
-        self._was_delayed = False
+        self._export = 0  # The first export that has the process's latest reservation.
+        self._was_delayed = False  # Whether the latest `try_to_pass` failed.
         self._expects_export = False
         """Whether the node could still replicate at the latest reservation."""
 

@@ -25,8 +25,7 @@ def start_warnings(
     """Returns the warnings that are known before a command starts.
 
     Args:
-        config: the command.
-        environ: its environment before the gateway changes it.
+        environ: the command's environment before the gateway changes it.
         is_payer_limited: its grant or account has a dollar limit.
     """
     warnings = mismatch_warnings("--energy-max", config.energy_max_uj, config.spend_max_microusd)
@@ -74,8 +73,7 @@ def exit_warnings(
     """Returns warnings about an unused model server, or calls that bypassed the gateway.
 
     Args:
-        config: the command.
-        models: its bill over all attempts.
+        models: the command's bill over all attempts.
         is_killed: whether a kill request ended it.
         has_whole_bill: whether `models` has the calls of both the command and its judge, if any.
         withheld_keys: names the real credentials that it did not get.

@@ -1,1 +1,1 @@
-"""The driver for Linux commands. `model_calls`, beside it, bills their model calls."""
+"""The driver for Linux commands. A command's *tree* is its main process and all descendants."""

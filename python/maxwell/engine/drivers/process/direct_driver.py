@@ -1,7 +1,8 @@
 """The process driver for a standalone command, which keeps its caller's streams and terminal.
 
-The driver passes usage reports from the supervisor to the scheduler, and CPU time limits back.
-`runtimes.command.supervisor_protocol` lists the reports and their fields.
+No cell is involved. The supervisor reports the CPU time `used`, `DirectScheduler` charges it, and
+the driver answers with a *ceiling*: the CPU time that the balance allows. `monitor` decides on
+signals and the exit status. `runtimes.command.supervisor_protocol` lists the reports' fields.
 """
 
 from __future__ import annotations

@@ -55,7 +55,7 @@ class LaunchSpec(NamedTuple):
     """The command inside the sandbox that `argv` builds."""
     plan_again: Callable[[], LaunchSpec] | None = None
     """Plans that sandbox anew. Other tasks may create secrets or move directories during a wait."""
-    is_delayed: bool = False
+    is_delayed: bool = False  # Whether the start has waited, so that `plan_again` is needed.
     fork_sockets: tuple[Path, Path] | None = None
     """Where that sandbox asks for its fork, and where the fork reports its imports."""
 
@@ -196,7 +196,7 @@ def _with_own_files(
     environ: Mapping[str, str],
     confinement: Confinement | None,
 ) -> tuple[Sequence[str], Mapping[str, str], Confinement | None]:
-    """Gives a judged job's command, or its judge, the files of the project that belong to it."""
+    """Gives a judged job's command, or its judge, only its own part of the project's files."""
     from maxwell.runtimes.command.own_files.commands import project_command
     from maxwell.runtimes.command.own_files.links import link_project_files
     from maxwell.runtimes.command.own_files.ownership import Ownership

@@ -32,7 +32,6 @@ class ResultSockets(Subsystem):
 
     Args:
         directory: a private directory for the sockets.
-        guest_api: the engine's guest API.
         on_result: receives each result.
     """
 
@@ -73,7 +72,6 @@ class ResultSockets(Subsystem):
         return variables | {REPORT_VARIABLE: str(path)}
 
     def poll(self) -> None:
-        """Reads pending reports."""
         if not self._open:
             return
         for descriptor, _ in self._epoll.poll(0):

@@ -51,12 +51,12 @@ class CommandMonitor:
     def __init__(self, memory_max_bytes: int, *, on_cell: bool) -> None:
         self._memory_max_bytes = memory_max_bytes
         self._on_cell = on_cell
-        self._status: ExitStatus | None = None
+        self._status: ExitStatus | None = None  # Why Maxwell stops it; None if nothing has.
         self._signals: list[int] = []
         self._warnings: list[str] = []
         self._stop_requested = False
         self._is_exit_expected = False
-        self._fallback: tuple[int, ExitStatus] | None = None
+        self._fallback: tuple[int, ExitStatus] | None = None  # See `await_last_report`.
         self.returncode: int | None = None
         self.is_done = False
         self.kill_at_ns: int | None = None
@@ -80,7 +80,7 @@ class CommandMonitor:
             case ("survivors", int(count)):
                 subject = "a process" if count == 1 else f"{count} processes"
                 self._warnings.append(f"failed to kill {subject} owned by another user")
-            case ("ended", int(returncode)):
+            case ("ended", int(returncode)):  # The main process has; `gone` is the whole tree.
                 self.returncode = returncode
             case ("gone", int(returncode), int(), int(orphan_count), int()):
                 self.returncode, self.orphan_count, self.is_done = returncode, orphan_count, True

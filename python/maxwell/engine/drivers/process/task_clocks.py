@@ -1,4 +1,4 @@
-"""Keeps the `TaskClock` of each running command or judge of a batch up to date."""
+"""Samples a batch's running tasks, so that pauses and waits for a core extend their timeouts."""
 
 from __future__ import annotations
 
@@ -68,6 +68,7 @@ class TaskClocks:
         ]
 
     def _account_for_absence(self) -> None:
+        """Counts a time in which the engine did not run as a wait for a core, or as a pause."""
         boot_ns = self._source.boot_ns()  # Unlike monotonic time, it includes a suspension.
         away_ns, self._seen_boot_ns = boot_ns - self._seen_boot_ns, boot_ns
         if away_ns <= _LATE_NS:

@@ -3,9 +3,8 @@
 A VM's runner and monitor are an ordinary process tree, so the process driver schedules, bills and
 kills them. This driver adds slow preparation in background threads, and suspension to disk.
 
-A *checkpoint* is a suspended VM's state on disk. A *hold* keeps a VM there for a move to another
-node, or for a shutdown. A VM works on a copy of its directory, so one that is stopped first needs
-time to copy its files back.
+A *hold* keeps a VM on disk for a move or a shutdown. `_update` advances a VM after each report or
+request, and in every epoch: its `VmMonitor` handles stops, and its `Suspension` the disk.
 """
 
 from __future__ import annotations
@@ -136,7 +135,7 @@ class VmDriver(ProcessDriver):
         self._defers_pulls = defers_pulls
         self._images = ImageHolds(engine)
         self._selector.register(self._images.results, selectors.EVENT_READ)
-        self._rival_ppm = 0
+        self._rival_ppm = 0  # The highest bid that a VM must beat to get CPU time for a snapshot.
 
     # Preparation.
 
@@ -386,7 +385,7 @@ class VmDriver(ProcessDriver):
             self._update(vm)
 
     def preserve(self, entry: ProcessEntry) -> None:
-        """Ends a VM with `is_preserved` set and its checkpoint kept, or else stops it."""
+        """At a shutdown, saves a VM to disk for the next boot and ends it, or else stops it."""
         status, vm = entry.vm, self._vms.get(entry.pid)
         assert status is not None
         if entry.pid in self._early_stops or entry.call_status.awaits_replies:

@@ -44,7 +44,7 @@ class CopyFunds:
         self._drawn_credits = 0
 
     def update(self, power_mw: int, *, is_starved: bool) -> int:
-        """Returns the total overrun to allow, in µJ."""
+        """Returns the total overrun to allow, in µJ. A VM `is_starved` if it wins no CPU time."""
         engine, entry, step = self._engine, self._entry, LOW_BALANCE_CPU_S * power_mw * 1_000
         is_low = entry.funds.balance(engine.economy.ledger) < step
         if (is_low or is_starved) and entry.bid.explicit_ppm is not None:

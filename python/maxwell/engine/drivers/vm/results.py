@@ -26,8 +26,7 @@ class VmResults:
     """Owns the disk directory of one attempt of a VM.
 
     Args:
-        entry: the VM.
-        cwd: its working directory on the host.
+        cwd: the VM's working directory on the host.
         record_prefix: identifies the daemon's boot, if there is a daemon.
 
     Attributes:
@@ -42,7 +41,7 @@ class VmResults:
     ) -> None:
         from maxwell.runtimes.vm.kept_disks import DiskOwner, LiveDisk
 
-        config, group = entry.config, ""
+        config, group = entry.config, ""  # The kept disks of a group share one limit.
         if config.is_tenant:
             group = f"tenant {config.directory_id.partition('-')[0] or config.account}"
         elif entry.job.restarts:

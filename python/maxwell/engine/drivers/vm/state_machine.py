@@ -50,13 +50,13 @@ class VmMonitor(CommandMonitor):
         self.has_run = False
         self.is_finishing = False
         self.missing = "any files that it changed"
-        self._has_exited = False
-        self._was_warned = False
-        self._is_saved = False
+        self._has_exited = False  # Whether the command in the guest has exited; the runner has not.
+        self._was_warned = False  # Whether that command had been sent SIGTERM.
+        self._is_saved = False  # Whether its files are on the host, or handed over in a checkpoint.
         self._needs_finish_request = False
         self._late_status: ExitStatus | None = None
         """A stop after the command's own exit. It applies only if the VM has to be killed."""
-        self._interruption = ""
+        self._interruption = ""  # Why the copying did not finish.
         self._failure: VmError | None = None
         self._seen_warnings: set[str] = set()
 
@@ -121,7 +121,7 @@ class VmMonitor(CommandMonitor):
             self._begin_finishing(now_ns)
 
     def tick(self, now_ns: int) -> None:
-        if self.kill_at_ns is None:
+        if self.kill_at_ns is None:  # It is the deadline of the stop's present stage.
             return
         if not self.is_finishing:
             if self._has_exited or now_ns >= self.kill_at_ns:

@@ -112,14 +112,14 @@ class Suspension:
         """Whether a snapshot has failed since the VM was last funded."""
         self._paused_at: tuple[int, int] | None = None
         """The time and the VM's CPU time when it was first seen paused."""
-        self._snapshot_credits = 0
-        self._sync_credits = 0
+        self._snapshot_credits = 0  # The estimated cost of writing the VM to disk.
+        self._sync_credits = 0  # That of copying its changed files back beforehand.
         self._has_raised_bid = False
         self._was_outbid = False
         """Whether it has lost an auction while copying its files back after a stop."""
         self._dumped_bytes = 0 if entry.admitted.vm is None else entry.admitted.vm.dumped_bytes
         self._copy_funds = CopyFunds(engine, entry)
-        self._overrun_max_uj: int | None = None
+        self._overrun_max_uj: int | None = None  # This and the reserve, as last sent to the cell.
         self._sent_credits = 0
         if self._vm.checkpoint is not None:
             monitor.phase = "suspended" if self._vm.starts_dormant else "resuming"
@@ -331,6 +331,7 @@ class Suspension:
         return min(self._sync_credits + self._snapshot_credits, spare // 2)
 
     def _resume_threshold(self) -> int:
+        """Returns the balance at which a broke VM can work, and not be suspended again at once."""
         reserve, margin = self._rent_reserve(), RESUME_FACTOR * self._snapshot_credits
         margin = max(margin, self._snapshot_fund() + self._snapshot_credits)
         if self._entry.config.funding.is_refilled:  # Top-ups stop at the initial funds.

@@ -1,5 +1,6 @@
 """Measures and caches this machine's energy calibration.
 
+It comes from Wasm microbenchmarks, called *kernels*, whose instructions are counted as *fuel*.
 A calibration expires after a month, or after an hour if it was taken under background load. User
 overrides (`core_power`, `idle_power`) apply to one run and are never cached. Deterministic runs do
 not use the cache.

@@ -1,7 +1,7 @@
-"""Feeds the changes in a process's private copy of a directory to a `WriteBack`.
+"""Copies a guest's changes from its private copy of a directory back to the original.
 
-Unchanged files cost only a `stat`. Entries that cannot be written go to a recovery directory that
-outlives the run.
+This finds the changes, and `WriteBack` applies them and handles conflicts. Unchanged files cost
+only a `stat`. Entries that cannot be written go to a recovery directory that outlives the run.
 """
 
 from __future__ import annotations

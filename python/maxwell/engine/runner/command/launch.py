@@ -84,7 +84,6 @@ def run_command(
     """Runs a command to completion.
 
     Args:
-        command: the command and its limits.
         streams: the standard streams, as for `subprocess.Popen`.
         stdin_data: data for stdin, if it is a pipe.
         on_ready: called with the process just before it starts.

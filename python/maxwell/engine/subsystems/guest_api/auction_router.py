@@ -28,8 +28,6 @@ class AuctionRouter(Router):
 
     Args:
         reserve_ppm: the node's configured minimum bid.
-        predictions: pays for predictions.
-        inferences: runs models.
         price_ppm: returns the mean price of recent time slices.
         minimum_bid_ppm: returns the lowest fixed bid that can currently win a time slice.
     """

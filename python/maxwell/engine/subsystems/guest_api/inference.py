@@ -1,5 +1,7 @@
 """Validates and prepays commands' inference calls, as a worker does for Wasm guests.
 
+A command takes an *order*, an input whose result a sponsor pays for. It then runs an ONNX model
+with `infer`, or `commit`s to a transformer's reply that it has computed, and `deliver`s the proof.
 `maxwell.engine.inference` is imported on demand, because it loads numpy and most nodes have no
 models.
 """

@@ -298,6 +298,5 @@ class GuestServer:
         self.identity.forget(entry)
 
     def close(self) -> None:
-        """Closes all connections."""
         for exchange in list(self._exchanges.values()):
             self._close(exchange)

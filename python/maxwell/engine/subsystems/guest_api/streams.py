@@ -1,5 +1,10 @@
 """Takes the stakes for commands' stream predictions and settles their scores.
 
+A `stream` reward is a secret text. A command states its probabilities for the next *chunk* of
+symbols (`believe`), and then sees it (`observe`). Each symbol scores log2(`own` / `public`) bits,
+where `public` is a baseline model's probability, and a bit is worth `kappa` credits. A score can
+be negative, so the command first locks a *stake* that covers its worst loss.
+
 The arithmetic mirrors `crates/kernel/src/predictions.rs`, which scores Wasm guests, so both types
 of guest receive the same score for the same predictions.
 """

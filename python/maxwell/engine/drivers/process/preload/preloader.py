@@ -4,8 +4,6 @@ The first job is forked before anything is imported, and reports its imports as 
 wait until it has called a model, has exited or has stopped importing. Later jobs report any further
 imports. No job is forked while the shared process imports.
 
-A *shared process* is a Python process that imports libraries once, and forks each job. A *profile*
-is what jobs must have in common to share one, such as their interpreter and environment.
 `runtimes.command.preload.interpreter.messages` explains the messages of jobs and of that process.
 """
 
@@ -109,20 +107,20 @@ class Preloader:
         self._is_off = False
 
         self._held: deque[tuple[ProcessEntry, Callable[[Turn], None]]] = deque()
-        self._forking: list[ProcessEntry] = []
+        self._forking: list[ProcessEntry] = []  # The jobs that have left `_held` for their fork.
         self._first_job: ProcessEntry | None = None
         self._learns_until_ns: int | None = 0
         """When the others stop waiting for the first job; None once they have."""
 
         self._imports: dict[str, Import] = {}
-        self._unsent: deque[Import] = deque()
-        self._left_out: set[str] = set()
+        self._unsent: deque[Import] = deque()  # Those that the shared process has yet to import.
+        self._left_out: set[str] = set()  # The modules that have proved unfit for sharing.
 
         self._process: SharedProcess | None = None
         self._reply_due_ns: int | None = None
         """Set while the shared process starts or imports."""
-        self._fork_count = 0
-        self._losses = 0
+        self._fork_count = 0  # The forks of the present shared process.
+        self._losses = 0  # The shared processes lost in a row; see `PROCESSES_MAX`.
 
     @property
     def _now_ns(self) -> int:

@@ -1,4 +1,4 @@
-"""Separates what a job has in common with others from its keys and columns."""
+"""Finds a job's profile. Its secrets and task values are *withheld*: only its fork gets them."""
 
 from __future__ import annotations
 

@@ -8,9 +8,7 @@ and the batch's totals.
 The CPU time of shared processes belongs in `ProcessDriver.cpu_ns`. Charges that are added after the
 batch's last exit on this node are never collected, so sample the processes before each `collect`.
 
-A shared process imports libraries once, and forks the jobs of one *profile*: those with the same
-interpreter and environment. A *launcher*, such as `uv run`, is first run once to learn which Python
-it starts. A job that cannot be forked gets an *ordinary* start.
+A *launcher*, such as `uv run`, is first run once to learn which Python it starts.
 """
 
 from __future__ import annotations
