@@ -1,4 +1,4 @@
-"""Replaces the reservation of an interrupted model call with its real usage, in copied bills."""
+"""Corrects bills that charged a call's whole reservation in a crash, once its usage is known."""
 
 from __future__ import annotations
 

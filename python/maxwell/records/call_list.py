@@ -142,7 +142,7 @@ class CallMerger:
     """
 
     def __init__(self) -> None:
-        self._unfinished: dict[tuple[str, int], ModelCall] = {}
+        self._unfinished: dict[tuple[str, int], ModelCall] = {}  # By sandbox and call number.
         self._awaited: dict[tuple[str, int, int], ModelCall] = {}
         """The repeated reservations, which no restart cuts off."""
         self._starts: dict[str, tuple[int, int]] = {}
@@ -151,7 +151,7 @@ class CallMerger:
     def add(self, attempt: int, call: ModelCall) -> Iterator[ModelCall]:
         """Yields the calls that are now known to have ended. `attempt` identifies the process."""
         if (reserved := self._take_interrupted(attempt, call)) is not None:
-            if call.unfinished:
+            if call.unfinished:  # The next boot has repeated the reservation; else it settles it.
                 self._awaited[_identity(call)] = reserved
             elif not call.is_deferred:
                 yield replace(call, start_id=reserved.start_id)

@@ -1,7 +1,8 @@
 """Decides what follows the exit of a job's process, on a node and in a cluster.
 
-Callers gather the facts and carry out the answer of `after_exit`. "Starts and restarts" in
-docs/reference/jobs.md summarises the rules.
+Callers gather the facts and carry out the answer of `after_exit`. The restart policy is `never`,
+`lost` (after a node's loss or a move), `on-failure` (up to `retries` times) or `always`. "Starts
+and restarts" in docs/reference/jobs.md summarises the rules.
 """
 
 from __future__ import annotations
@@ -150,7 +151,7 @@ def after_exit(exited: ExitFacts, job: JobFacts) -> Decision:
 def counts_as_failure(exited: ExitFacts, job: JobFacts) -> bool:
     """Returns whether a restart after this exit adds to `JobFacts.failures`."""
     if job.is_restart_implied:
-        # A rolling restart stops each node that the task moves to.
+        # Planned stops do not count, as a rolling restart stops each node that the task moves to.
         return not exited.is_move and exited.cause != "node_shutdown"
     return exited.is_failure
 
@@ -195,7 +196,7 @@ def _is_verdict(exited: ExitFacts) -> bool:
 
 def _policy_restarts(exited: ExitFacts, job: JobFacts) -> bool:
     match job.restart:
-        case "never":
+        case "never":  # A job that a shutdown kept from starting still gets its one run.
             return exited.cause == "node_shutdown" and not exited.has_run
         case "lost":
             if exited.is_move or exited.cause == "node_shutdown":
@@ -212,6 +213,7 @@ def _policy_restarts(exited: ExitFacts, job: JobFacts) -> bool:
 
 
 def _batch_repeats(exited: ExitFacts, job: JobFacts) -> bool:
+    """Returns whether a scored task's exit is no verdict, so that its batch may run it again."""
     has_lost_node = is_node_fault(exited.cause)
     has_left_node = job.is_portable_task and (has_lost_node or exited.cause == "migrated")
     if has_left_node and exited.has_unjudged_work:

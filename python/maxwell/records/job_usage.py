@@ -37,7 +37,7 @@ class JobUsage(msgspec.Struct, frozen=True, omit_defaults=True):
         return JobUsage(self.used_uj + local_uj + sum(model.energy_uj for model in models), merged)
 
     def without_borrowed(self) -> JobUsage:
-        """Returns the usage for a restart, which borrows again whatever it reuses."""
+        """Returns the usage for a restart, which would otherwise count borrowed replies twice."""
         models = (
             msgspec.structs.replace(model, borrowed_microusd=0, borrowed_uj=0)
             for model in self.models

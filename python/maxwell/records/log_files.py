@@ -52,7 +52,6 @@ _POSITION: Final = struct.Struct(">B6Q")
 
 
 def frame(stream: int, data: bytes) -> bytes:
-    """Encodes a log frame."""
     return bytes((stream,)) + len(data).to_bytes(4, "big") + data
 
 

@@ -1,4 +1,4 @@
-"""Per-model usage and cost accounting."""
+"""The record of one model call (`CallRecord`), and `Bill`, which sums them into `ModelBill`s."""
 
 from __future__ import annotations
 
@@ -536,12 +536,13 @@ class Bill:
             self._merge(ModelBill(provider=call.provider, model=call.model, uncounted=1))
             return
         for key, model in self._models.items():
-            if model.last_error and is_call:
+            if model.last_error and is_call:  # Any further call clears every model's `last_error`.
                 self._models[key] = msgspec.structs.replace(model, last_error="")
         if call.is_reused:
             self._merge(_reuse(call))
             return
         bill = self._models.get(key := (call.provider, call.model))
+        # The rare `fields` are merged first, and the usual counters are added at the end.
         fields = _incidents(call, cost, overrun)
         is_usage_asked = False
         for change in call.changes if is_call else ():

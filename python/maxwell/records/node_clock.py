@@ -83,7 +83,7 @@ class NodeClock:
         """Takes the downtime from the system clock, which is the only witness of it."""
         state, last = self.state, self.state.periods[-1]
         state.machine, state.boot_offset_ns = machine, last.end_ns - self.source.boot_ns()
-        offset_ns = self._observe().offset_ns
+        offset_ns = self._observe().offset_ns  # Steady time stood still, so this has the downtime.
         # The reboot may have kept or undone a step that the date had not followed yet.
         downtimes = (offset_ns - last.offset_ns, offset_ns - state.date_offset_ns)
         possible = [downtime_ns for downtime_ns in downtimes if downtime_ns >= 0]
@@ -137,7 +137,7 @@ class NodeClock:
             shown_ns = unix_ns - period.offset_ns
             if period.start_ns - STEP_NS_MIN <= shown_ns <= period.end_ns + STEP_NS_MIN:
                 return max(0, current.end_ns - shown_ns) / NS_PER_S
-        if unix_ns < current.end_ns + current.offset_ns:
+        if unix_ns < current.end_ns + current.offset_ns:  # A past time that a step has skipped.
             for after, before in pairwise(reversed(self.state.periods)):
                 if before.end_ns + before.offset_ns < unix_ns:
                     return (current.end_ns - max(after.start_ns, before.end_ns)) / NS_PER_S

@@ -1,6 +1,7 @@
 """Derives the attempts, scores and obstacles that releases up to 0.4.0 stored only as prose.
 
-These facts are missing from old batches, and cannot be derived:
+An attempt's *work* is how its command ended, which lets a later judge score it. Its *obstacle*
+refines the cause of a failure. These facts are missing from old batches, and cannot be derived:
 
 - Before 0.4.0: a task's `history` and `model_uj`, and the `charges` of a portable batch.
 - Up to 0.4.0: the unconfirmed parts of an attempt's cost and of a task's energy, the `run_id` of a

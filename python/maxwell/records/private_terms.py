@@ -1,4 +1,7 @@
-"""The secrets, paths and columns that a batch must not publish. Secrets are stored as digests."""
+"""The secrets, paths and columns that a batch must not publish. Secrets are stored as digests.
+
+A search for one hashes each *window* of four bytes, and digests only where that hits its *anchor*.
+"""
 
 from __future__ import annotations
 

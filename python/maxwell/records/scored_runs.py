@@ -1,7 +1,8 @@
 """The score and the cost with which a row enters comparisons, thresholds and picks.
 
-A row has one *try* on each step; see `TaskAttempt.is_try`. An attempt `is_discarded` if it failed
-without a score after a model had answered it, which uses up that try.
+For a fair comparison, a row has one *try* on each step, and any further one is *extra*. An
+interrupted attempt is no try, unless it awaits its judge or `is_discarded`: it failed without a
+score after a model had answered. `first_extra` numbers the attempt from which all tries are extra.
 """
 
 from __future__ import annotations
@@ -94,6 +95,7 @@ def for_pick(result: TaskResult) -> TaskResult:
     if not any(attempt.is_discarded for attempt in result.history):
         return result
     earlier = [attempt for attempt in result.history if attempt.number < result.first_extra]
+    # With only discarded tries before the user continued it, the row gets that new try.
     is_renewed = all(attempt.is_discarded for attempt in earlier if attempt.is_try)
     first_number = result.first_extra if is_renewed else 0  # No earlier attempt counts as a try.
     has_verdict = any(attempt.verdict != "interrupted" for attempt in result.history)

@@ -48,7 +48,7 @@ class LogChunk(msgspec.Struct, kw_only=True):
     """
 
     segment: int
-    events_at: int
+    events_at: int  # The offsets at which it goes in the segment's two files.
     receipts_at: int
     lines: list[str] = []
     """Encoded events, one per line."""
@@ -56,7 +56,7 @@ class LogChunk(msgspec.Struct, kw_only=True):
     """Final process receipts awaiting a signature. Signing moves them into `item`."""
     item: bytes = b""
     """The encoded entry for the receipt file; empty until the chunk is signed."""
-    seal: bytes = b""
+    seal: bytes = b""  # The content of `seal.cbor`, if the chunk closes its segment.
     previous: bytes = b""
     """SHA-256 of the preceding statement."""
 
@@ -158,7 +158,6 @@ class SegmentFiles:
 
 
 def segment_name(number: int) -> str:
-    """Returns a segment's directory name."""
     return f"{number:0{DIGITS}}"
 
 
@@ -185,7 +184,6 @@ def prune_segments(
     """Deletes the oldest segments to enforce the retention policy; returns the number deleted.
 
     Args:
-        directory: the records directory.
         current: the first segment still being written. It and later segments are never deleted.
     """
     with suppress(OSError):

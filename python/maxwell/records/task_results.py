@@ -1,4 +1,9 @@
-"""The tasks of a batch: their list, and the outcome and usage of each."""
+"""The tasks of a batch: their list, and the outcome and usage of each.
+
+A task's `history` lists its attempts, each `solved`, `unsolved` or `interrupted` (no verdict). It
+has one *try* on each step, and any further one is *extra*. An attempt's `work` is what its command
+has left to judge, and a `hindrance` is an outside cause that turns a rejection into no verdict.
+"""
 
 from __future__ import annotations
 

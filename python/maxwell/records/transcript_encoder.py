@@ -1,4 +1,8 @@
-"""Encodes a job's exchanges as differences from its earlier ones; see `transcript_format`."""
+"""Encodes each model request as its difference from an earlier one, its *base*.
+
+A request is a *head*, its *history* of messages and a *tail*. It copies the start of the base's
+head, the start of its history and the end of its body. `transcript_format` has the stored form.
+"""
 
 from __future__ import annotations
 
@@ -122,6 +126,7 @@ class TranscriptEncoder:
         start of another conversation copies no more than that.
         """
         copies, base = difference.copies, self.bases.by_sequence[difference.base]
+        # `lost_bytes` of the base's messages or tail are not in the new request.
         lost_bytes = len(base.request) - copies.history_end - copies.tail_bytes
         gained_bytes = copies.history_bytes - self._layouts[difference.base].copied_bytes
         is_next_step = gained_bytes > _FRAMING_BYTES and lost_bytes <= copies.history_bytes

@@ -1,6 +1,7 @@
 """Transcripts: process logs, in their own directory, with one frame per request to a model.
 
-They are never rotated, because later frames refer to earlier ones; see `transcript_format`.
+They are never rotated, because a record stores only how its request differs from an earlier one of
+the same *writer*, its *base*. `copies` has the ranges that it repeats; see `transcript_format`.
 
 Every request of a conversation repeats the earlier messages, so parsing each in full would take
 quadratic time. Instead, a marker stands in for the repeated ones while the rest is parsed.
@@ -102,7 +103,7 @@ class RequestParser:
             self._drop((record.writer, record.base))
         if earlier.request is not base or earlier.start != record.copies.history_start:
             earlier = _NO_HISTORY
-        count = bisect_right(earlier.ends, record.copies.history_bytes)
+        count = bisect_right(earlier.ends, record.copies.history_bytes)  # Messages copied whole.
         messages, ends = earlier.messages, earlier.ends
         if earlier is _NO_HISTORY or not record.replaces_base:
             messages, ends = messages.copy(), ends.copy()

@@ -62,9 +62,9 @@ class LogReader:
         self._path = path
         self._format = log_format
         self._start = start
-        self._offset = 0
+        self._offset = 0  # How far it has read, counted like `start`.
         self._file: BinaryIO | None = None
-        self._segment_start = -1
+        self._segment_start = -1  # Where in the whole log the last opened segment begins.
         self._frames = FrameDecoder()
 
     def read(self) -> bytes | None:
@@ -91,7 +91,7 @@ class LogReader:
             self._file = None
 
     def _is_rotated(self, file: BinaryIO) -> bool:
-        if isinstance(file, BytesIO):
+        if isinstance(file, BytesIO):  # A log from a pack, which no longer grows.
             return True
         try:
             return not os.path.samestat(os.fstat(file.fileno()), self._path.stat())
