@@ -52,7 +52,6 @@ def attribute(reading: NodeReading, processes_uj: int, system_uj: int) -> Energy
     """Splits a meter reading into process, idle, system and unattributed energy.
 
     Args:
-        reading: the node's cumulative meter reading.
         processes_uj: total metered energy of all processes.
         system_uj: energy of the parent process and its helpers.
 

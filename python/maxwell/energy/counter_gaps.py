@@ -24,7 +24,7 @@ class HourlyGapTracker:
 
     def __init__(self, *, each: bool) -> None:
         self._hourly = each
-        self._last_gap: int | None = None
+        self._last_gap: int | None = None  # The latest hour with a gap, counted from 0.
         self.started = 1
         self.modelled = 0
 

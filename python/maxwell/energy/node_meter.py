@@ -95,8 +95,8 @@ class NodeMeter:
     ) -> None:
         self._model = model
         self._idle_mw = model.idle_power_mw
-        self._idle_since_ns = 0
-        self._idle_past_pj = 0
+        self._idle_since_ns = 0  # When `_idle_mw` was last lowered.
+        self._idle_past_pj = 0  # The idle energy before that.
         self._learns_idle = learns_idle
         self._window = (0, 0, 0, 0)  # The totals at the start of `_learn_idle`'s window.
         self._clock_ns = clock_ns
@@ -110,10 +110,10 @@ class NodeMeter:
         self._faults: set[str] = set()
         self._was_stalled = False
         self._start_ns = clock_ns()
-        self._model_pj = 0
-        self._counted_uj = 0
-        self._filled_pj = 0
-        self._unmeasured_pj = 0
+        self._model_pj = 0  # The whole total by the model, which serves if there are no counters.
+        self._counted_uj = 0  # With counters, the total is what they have measured,
+        self._filled_pj = 0  # plus what the model has supplied for their gaps.
+        self._unmeasured_pj = 0  # The model's energy since they last advanced; a gap adds it.
         self._gaps = 0
         self._hours = HourlyGapTracker(each=by_hour)
         self._read_ns = 0

@@ -1,4 +1,4 @@
-"""Turns one card's samples into cumulative energy."""
+"""Turns one card's samples into cumulative energy, in total and above its idle power."""
 
 from __future__ import annotations
 
@@ -42,10 +42,10 @@ class CardMeter:
         self._resumed_ns = now_ns
         self._previous: Sample | None = None
         self._counter_uj: int | None = None
-        self._changed_ns = now_ns
+        self._changed_ns = now_ns  # When the counter last changed.
         # Power integrated since the counter last changed, and the part already in the total.
         self._pending_uj = self._advanced_uj = 0
-        self._deficit_uj = 0
+        self._deficit_uj = 0  # How far recent polls fell below idle; see `_above_idle`.
         self._history: deque[Reading] = deque()
         self.reading = replace(self.reading, idle_mw=None, gap=None, pids=(), mismatch_percent=0)
 
@@ -67,6 +67,7 @@ class CardMeter:
         integrated_uj = _energy_uj(sum(powers) // max(len(powers), 1), elapsed_ns)
         self._pending_uj += integrated_uj
         used_uj = self._advance(sample)
+        # `counting`: the total follows the counter. `is_blind`: it stands still, without a power.
         counting = sample.counter_uj is not None and not self._advanced_uj
         is_blind = sample.power_mw is None and sample.at_ns - self._changed_ns >= _CHECK_MIN_NS
         self.reading = replace(

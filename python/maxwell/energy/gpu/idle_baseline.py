@@ -31,7 +31,7 @@ class IdleBaseline:
         self.shared = False
         self.provisional = False
         self._started_ns: int | None = None
-        self._cool_at_ns = 0
+        self._cool_at_ns = 0  # No first level is accepted before this time.
         self._window: deque[int] = deque(maxlen=_WINDOW_SAMPLES)
 
     def add(self, sample: Sample, power_mw: int) -> None:
@@ -43,7 +43,7 @@ class IdleBaseline:
         is_overdue = sample.at_ns - self._started_ns >= _SETTLE_TIMEOUT_NS
         is_busy = sample.utilisation_percent > _BUSY_PERCENT
         is_hot = sample.power_limit_mw is not None and power_mw > sample.power_limit_mw // 2
-        if is_hot or power_mw < max(self._window, default=0) * 3 // 4:
+        if is_hot or power_mw < max(self._window, default=0) * 3 // 4:  # A load, or its end.
             self._cool_at_ns = sample.at_ns + _COOLING_NS
         # NVML may not list the processes of other containers.
         if is_busy and (sample.pids or (is_hot and is_overdue)):

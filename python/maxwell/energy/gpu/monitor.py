@@ -109,7 +109,7 @@ class GpuMonitor:
         self._closed = False
         self._meters: dict[str, CardMeter] = {}
         self._watchers: Counter[str] = Counter()
-        self._silent_ns: dict[str, int] = {}
+        self._silent_ns: dict[str, int] = {}  # The time since each watched card's last sample.
         self._host = Inventory()
         """All cards of the machine, of which `inventory` has the visible ones."""
         self._killed: list[WorkerProcess] = []
@@ -225,6 +225,7 @@ class GpuMonitor:
                     self._silent_ns[message.uuid] = 0
                     self._meters[message.uuid].add(message)
                     self._notify()
+                # It is overdue if the list (`undescribed` is None) or a description is missing.
                 overdue = age_ns > deadline_ns and undescribed != set()
                 silent = self._mark_silent(step_ns, starting=undescribed is None)
                 if undescribed is None:

@@ -1,10 +1,10 @@
 """Sums RAPL counters into the machine's energy without double counting.
 
-RAPL zones overlap in ways that only their readings reveal. Some CPUs (Zen and Zen 2 EPYC and
-Threadripper) expose the same counter once per die, so CPU packages with matching values are counted
-once. If the values later diverge, the energy omitted during the current hour is added back. Older
-energy is not, because distinct processors would not match for longer, and a driver may split a
-shared counter.
+A *zone* is the counter of a CPU package, its DRAM or the whole platform (`psys`). Zones overlap in
+ways that only their readings reveal. Some CPUs (Zen and Zen 2 EPYC and Threadripper) expose the
+same counter once per die, so CPU packages with matching values are counted once. If the values
+later diverge, the energy omitted during the current hour is added back. Older energy is not,
+because distinct processors would not match for longer, and a driver may split a shared counter.
 
 `psys` covers packages, DRAM and the board, but is stuck or partial on some boards. Each one-second
 window uses the largest of the package sum and the `psys` zones, which are never added up. A sum
@@ -68,7 +68,7 @@ class _Counter:
         self.changed_ns = self._opened_ns = now_ns
         self.gap: str | None = None
         """The reason why the latest delta is unknown."""
-        self.window_uj = 0
+        self.window_uj = 0  # Energy in the current one-second window.
         self.past_uj = 0
         """Energy in this hour's completed windows that were metered by package counters."""
 
@@ -136,7 +136,7 @@ class RaplSource:
             )
         self._scopes = sorted(scopes, key=lambda scope: (scope == _PACKAGES, scope))
         self._packages = [c for c in self._counters if c.zone.kind == "package"]
-        self._duplicates: set[str] = set()
+        self._duplicates: set[str] = set()  # The packages left out because they mirror another.
         self._reported_uj = 0
         """The part of the current window's energy that `read` has already returned."""
         self._scope: str | None = None
