@@ -8,8 +8,13 @@ A model is a float or quantised ONNX file that uses only supported operators. It
 exact integer arithmetic, and the proof covers that integer model. `TransformerModel` does the
 same for language models and text encoders. Exports are imported lazily.
 
-A refresh keeps a model's digest, because a new one would have to reach every verifier, and would
-let an inference be paid for again. Without link proofs, the prover could change the weights.
+Registering a model makes a *commitment*: a Merkle root that binds the prover to the weights. The
+public *header* holds it with the architecture, and the first header's hash is the model's *digest*.
+A *hiding* model keeps its weights secret, which limits its proofs; see `commitment_refresh`.
+
+An operation computes integer sums (*accumulators*), *requantises* each with a multiplier and a
+shift to a value q, and looks q up in a table. A *grid* is a tensor's scale and integer range.
+
 Sponsors audit whole replies rather than sampled layers, because one forged layer is enough to
 choose the output.
 """

@@ -1,4 +1,12 @@
-"""Replaces the commitment of a model that hides its weights, without changing its digest."""
+"""Replaces the commitment of a model that hides its weights, without changing its digest.
+
+Each proof *opens* the commitment: it reveals a few encoded weights, masked by randomness from a
+secret seed. The masks last for a fixed number of openings, after which proofs would leak weights. A
+*refresh* therefore commits to the same weights with a new seed. A *link* proof, which opens both
+commitments, shows that the weights are unchanged, and the *lineage* lists all earlier headers and
+links. The digest stays, because a new one would have to reach every verifier, and would let an
+inference be paid for again.
+"""
 
 from __future__ import annotations
 
@@ -57,6 +65,7 @@ def refresh_commitment[ProverT: Prover](
     total = old.openings.total
     new = HidingCommitment.new(total)
     newer = commit(new)
+    # Record the link's two openings first, so that a crash can only waste them.
     old.openings.spend(reserve=refresh_reserve(total) - 1 if keep_last else 0)
     new.openings.spend(reserve=0)
     link = native_backend.link(prover, newer)

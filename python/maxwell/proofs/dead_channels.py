@@ -7,6 +7,8 @@ represents exactly. A channel is dead if its output is constant, or if no valid 
 requantised value by a whole unit from the bias.
 
 A channel with a constant output, even through saturation, gets zero weights and a matching bias.
+The layer *requantises* each integer sum (accumulator) to q with the channel's multiplier and a
+shared shift, and then applies `fns` to q.
 """
 
 from __future__ import annotations

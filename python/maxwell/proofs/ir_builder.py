@@ -1,7 +1,9 @@
 """Converts an ONNX graph to the `Flow` intermediate representation.
 
 This module has the logic shared by the handlers in `onnx_operators` and `onnx_quantised_operators`:
-resolving inputs, adding linear steps and fusing elementwise functions into the preceding step.
+resolving inputs, adding linear steps and fusing elementwise functions into the preceding step. A
+`TensorRef` is `stored` while it holds quantised integers, and `sole` if no other node reads it,
+which fusing requires.
 """
 
 from __future__ import annotations
@@ -95,7 +97,7 @@ class Builder:
         ref = self.refs.get(self.graph.output.name)
         if ref is None:
             raise node_error(self.graph.output.name, "the output is a constant", code="MX1703")
-        if ref.tensor == 0:
+        if ref.tensor == 0:  # The output is the input, but a model needs at least one step.
             fns: list[ElementwiseFn] = (
                 [] if flow.input_grid is None else [FakeQuantise(flow.input_grid)]
             )
@@ -213,7 +215,7 @@ class Builder:
             and self.flow.input_grid is None
         ):
             assert len(fns) == 1
-            self.flow.input_grid = first.grid
+            self.flow.input_grid = first.grid  # The node only quantises the model's input.
         elif ref.tensor > 0 and ref.sole:
             self.flow.steps[ref.tensor - 1].fns.extend(fns)
         else:
@@ -341,7 +343,8 @@ def per_channel_bias(
     base_shape = onnx_shape if base_shape is None else base_shape
     shape = constant.values.shape
     axis %= len(base_shape)
-    # Compare by size and stride, so that axes of length 1 make no difference.
+    # The constant may vary only along the channel axis. Axes are compared by size and stride
+    # (`place`), so that those of length 1 make no difference.
     place = base_shape[axis], prod(base_shape[axis + 1 :])
     varying = [at for at in range(-len(shape), 0) if shape[at] != 1]
     places = [(shape[at], prod(onnx_shape[at + 1 or len(onnx_shape) :])) for at in varying]

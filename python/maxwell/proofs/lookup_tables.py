@@ -1,7 +1,8 @@
 """Builds a proof model's lookup tables from chains of elementwise functions.
 
-Table `i` covers the inputs `q[i]` and has outputs in the range `spans[i]`. For a shared clamp,
-`values[i]` is None until `build`, because its inputs can still grow; `clamps` finds it by span.
+Table `i` covers the inputs `q[i]` and has outputs in the range `spans[i]`. Operations that only
+clamp to the same range share one table, which `clamps` finds by that range. Its `values[i]` is None
+until `build`, because each further operation can widen its inputs.
 """
 
 from __future__ import annotations

@@ -8,7 +8,8 @@ A step computes an integer sum (its accumulator), *requantises* that to q with t
 shift, and looks q up in its table. Throughout:
 
 - `unit` is the real value of one step of q, and `sums` that of one step of each accumulator.
-- `ranges` has the least and greatest integer of each tensor so far.
+- `ranges` has the least and greatest integer of each tensor so far. `bits` is the precision of
+  multipliers, or None to match ONNX's rounding; `mismatches` counts where that fails.
 - A *dead* channel has weights so small that its output barely depends on the input.
 """
 
@@ -72,7 +73,7 @@ if TYPE_CHECKING:
     from maxwell.proofs.quantisation_calibration import Options
     from maxwell.proofs.quantise import ElementwiseFn, Floats
 
-UNSET: Final = Requant((1,), 8, 0)
+UNSET: Final = Requant((1,), 8, 0)  # A placeholder until the multipliers are chosen.
 
 FINE_BITS: Final = 24
 """Multiplier precision (that of float32) when there are no ONNX rounding thresholds to match."""
@@ -186,7 +187,6 @@ def _lower_step(
     options: Options,
     bits: int | None,
 ) -> _LoweredStep:
-    """Converts an IR step to an integer operation."""
     if options.rescale_dead_channels and step.calibrated_peak == 0:
         # The calibrated range is zero. Its placeholder scale of 1 would inflate later bounds.
         step = replace(step, fns=[Clamp(0.0, 0.0), step.fns[-1]])
@@ -437,7 +437,7 @@ def _lower_add(
     # An operand that stays below one unit, such as a dead residual branch, needs no precision.
     dead = [options.rescale_dead_channels and value < unit for value in reach]
     best: Add | None = None
-    for shift in SHIFTS:
+    for shift in SHIFTS:  # Stop at the first shift that makes both factors precise enough.
         factors = [
             max(1, round(scale / unit * 2.0**shift) if value else 0)
             if is_dead

@@ -1,7 +1,8 @@
 """Data types and serialisation for the model format in docs/reference/proof-model.md.
 
 `semantics` evaluates a model, `range_analysis` checks it for overflow and the prover reads its JSON
-form. Weights are serialised separately, as int16 blocks concatenated in operation order.
+form. Weights are serialised separately, as int16 blocks concatenated in operation order. An
+operation names its inputs by index: tensor 0 is the model's input, and operation i makes i + 1.
 """
 
 from __future__ import annotations
@@ -87,7 +88,7 @@ class Dense:
 
     input: int
     row_axes: int
-    n: int
+    n: int  # The number of output channels.
     bias: tuple[int, ...]
     requant: Requant
 
@@ -97,7 +98,7 @@ class Conv2d:
     """Zero-padded cross-correlation of a `[C, H, W]` input with a `[O, C, KH, KW]` kernel."""
 
     input: int
-    o: int
+    o: int  # The number of output channels.
     kernel: Pair
     strides: Pair
     pads: Quad

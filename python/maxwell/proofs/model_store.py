@@ -472,7 +472,6 @@ def name_rank(about: ModelMetadata | TransformerMetadata, name: str) -> int:
 
 
 def write_error(path: Path, error: OSError) -> ProofError:
-    """Builds the error for a store that cannot be written."""
     return ProofError(
         f"failed to write {path}: {error.strerror or error}",
         code="MX1715",

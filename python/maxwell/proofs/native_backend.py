@@ -30,7 +30,6 @@ CODES: Final = {
     "budget_spent": "MX1716",
     "overflow": "MX1749",
 }
-"""Error code for each kind of native failure."""
 
 
 HINTS: Final = {

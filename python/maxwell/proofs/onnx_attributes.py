@@ -70,6 +70,7 @@ def strides_and_pads(node: Node, image: Shape, kernel: Pair) -> tuple[Pair, Quad
     before: list[int] = []
     after: list[int] = []
     for size, k, stride in zip(image[1:], kernel, strides, strict=True):
+        # SAME pads so that ceil(size / stride) windows fit. UPPER puts an odd element at the end.
         missing = max(0, (-(-size // stride) - 1) * stride + k - size)
         low = missing // 2 if mode == "SAME_UPPER" else -(-missing // 2)
         before.append(low)

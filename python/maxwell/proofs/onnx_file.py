@@ -292,7 +292,6 @@ def _attribute(proto: AttributeProto, node: Node) -> object:
 
 
 def _constant(node: Node) -> NDArray[np.generic]:
-    """Returns the value of a Constant node."""
     for key, value in node.attributes.items():
         if key == "value" and isinstance(value, np.ndarray):
             return cast("NDArray[np.generic]", value)

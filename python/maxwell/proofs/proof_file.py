@@ -152,7 +152,6 @@ def _dumps(values: Mapping[str, object], file_format: str) -> bytes:
 
 
 def malformed(path: Path | None, reason: str, hint: str | None = None) -> ProofError:
-    """Builds the error for a malformed proof file."""
     return ProofError(
         f"invalid proof: {reason}" if path is None else f"invalid proof file {path}: {reason}",
         code="MX1706",

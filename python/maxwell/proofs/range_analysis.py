@@ -57,7 +57,7 @@ class Bound:
     """Largest absolute value of the accumulator (the sum before rescaling) in any channel."""
     product_max: int
     """Largest `abs(accumulator) · multiplier + 2^(shift-1)` of any channel; below 2^62."""
-    q_lo: int
+    q_lo: int  # With `q_hi`, the range of the rescaled sums, which the table must cover.
     q_hi: int
 
 

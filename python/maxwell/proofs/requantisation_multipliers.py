@@ -64,7 +64,7 @@ def thresholds(ratio: np.float32, span: tuple[int, int], bound: int) -> NDArray[
     near = _SEARCH_RADIUS + (bound >> 22)
     low = np.floor(guess).astype(np.int64) - near
     high = low + 2 * near
-    while bool((low + 1 < high).any()):
+    while bool((low + 1 < high).any()):  # Bisect for all k at once.
         middle = (low + high) >> 1
         reached = onnx_round(middle, ratio) >= k
         low, high = np.where(reached, low, middle), np.where(reached, middle, high)
@@ -75,7 +75,7 @@ def _intervals(
     ratio: np.float32, span: tuple[int, int], bound: int, shift: int
 ) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
     """Returns the minimum and maximum multiplier that reproduces each threshold."""
-    at = thresholds(ratio, span, bound)
+    at = thresholds(ratio, span, bound)  # T_k for each k.
     k = np.arange(span[0] + 1, span[1] + 1, dtype=np.int64)
     # (2k − 1) · 2^(s-1): below 2^53 for k within 2^12 and s up to 40.
     target = (2 * k - 1) << (shift - 1)
@@ -106,7 +106,7 @@ def _best(ratio: np.float32, span: tuple[int, int], bound: int, shift: int) -> t
     # Maximum overlap occurs at an interval endpoint. Break ties by distance to the real ratio.
     ends = np.unique(np.concatenate([lower, upper, [nearest]]))
     ends = ends[(ends >= 1) & (ends <= MULTIPLIER_MAX)]
-    inside = np.searchsorted(np.sort(lower), ends, side="right")
+    inside = np.searchsorted(np.sort(lower), ends, side="right")  # Intervals around each end.
     inside -= np.searchsorted(np.sort(upper), ends, side="left")
     most_inside = int(inside.max())
     ends = ends[inside == most_inside]

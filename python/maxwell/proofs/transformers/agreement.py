@@ -60,7 +60,6 @@ class Agreement(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def warning(self) -> str | None:
-        """Returns a warning if the agreement is low."""
         if not self.low:
             return None
         expected = COSINE_MIN if self.metric == "cosine" else f"{100 * TOP_TOKEN_MIN:.0f} %"

@@ -85,15 +85,15 @@ class ModelConfig(msgspec.Struct, frozen=True, kw_only=True):
     vocabulary: int
     positions: int
     """The checkpoint's context length, which may exceed the limit."""
-    width: int
+    width: int  # The channels of the residual stream.
     heads: int
     key_heads: int
     head_size: int
-    hidden: int
+    hidden: int  # The channels of the MLP.
     layers: int
     activation: Activation
     epsilon: float
-    tied: bool = False
+    tied: bool = False  # Whether the output head reuses the embeddings.
     token_types: int = 0
     attention_bias: bool = True
     mlp_bias: bool = True

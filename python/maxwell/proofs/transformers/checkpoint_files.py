@@ -74,7 +74,6 @@ def corrupt(message: str, hint: str = "download or export the checkpoint again")
 
 
 def unreadable(name: str, error: OSError) -> ProofError:
-    """Builds the error for a failed read."""
     return corrupt(f"cannot read {name}: {error.strerror}", "check the file and its permissions")
 
 

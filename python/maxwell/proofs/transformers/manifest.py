@@ -22,7 +22,7 @@ TOKENIZER_FILE: Final = "tokenizer.json"
 CHAT_TEMPLATE_FILE: Final = "chat_template.jinja"
 
 Family = Literal["bert", "gpt2", "llama"]
-Output = Literal["tokens", "sum", "first"]
+Output = Literal["tokens", "sum", "first"]  # A decoder's reply, or how an encoder pools its rows.
 Activation = Literal["gelu", "gelu_tanh", "silu", "relu"]
 _Sha256 = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{64}\Z")]
 
@@ -88,7 +88,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 
 class Layer(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The public constants of one transformer block."""
+    """The public constants of one block. A `shift` divides an operation's sums by 2^shift."""
 
     attention_epsilon: int
     mlp_epsilon: int
@@ -114,10 +114,10 @@ class Architecture(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     key_heads: int
     head_size: int
     hidden: int
-    centered: bool
-    post_norm: bool
-    gated: bool
-    tied: bool
+    centered: bool  # LayerNorm instead of RMSNorm.
+    post_norm: bool  # The skip connection starts after the norm, as in BERT.
+    gated: bool  # The MLP multiplies its activation by an `up` projection.
+    tied: bool  # A decoder's head reuses the embeddings.
     learned_positions: bool
     activation: Activation
     rope_frequencies: tuple[int, ...]

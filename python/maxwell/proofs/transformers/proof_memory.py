@@ -1,4 +1,4 @@
-"""Estimates whether a transformer proof fits in the cell limit and in memory."""
+"""Estimates whether a proof fits in memory, and in the limit on its cells (committed values)."""
 
 from __future__ import annotations
 

@@ -1,9 +1,12 @@
-"""Bounds the size of a transformer proof from above.
+"""Bounds the size of a transformer proof from above, without building its circuit, which is slow.
 
-The layouts follow `params.rs` and `hiding.rs` in the proofs crate, which the proof format fixes.
+A proof has *messages*, which `circuit_size` counts, and opens two commitments: the weights, and the
+*witness* of all intermediate 16-bit values (*cells*). Each is a `_Matrix` with rows encoded to
+`code_length`, of which an opening sends row combinations and `queries` random columns. A hiding
+proof adds random *pads* to messages, *mask* rows to the witness and *blinding* values to rows.
 
-The circuit is not built, which could take seconds. The counts follow `transformer/constraints` and
-`circuit/lookups.rs` in the proofs crate.
+The constants are fixed by the proof format. The layouts follow `params.rs` and `hiding.rs` in the
+proofs crate, and the counts follow `transformer/constraints` and `circuit/lookups.rs` there.
 """
 
 from __future__ import annotations
@@ -30,16 +33,16 @@ _HASH_BYTES: Final = 32
 _ROW_WIDTHS: Final = tuple(1 << log for log in range(6, 17))
 _PAD_WIDTHS: Final = tuple(1 << log for log in range(5, 13))
 _CODE_LENGTHS: Final = tuple(1 << log for log in range(11, 19))
-_DEGREES: Final = {100: 2, 128: 3}
+_DEGREES: Final = {100: 2, 128: 3}  # The 8-byte words in a field element, by security level.
 _QUERIES_MAX: Final = {100: 256, 128: 320}
-_TILE: Final = 64
-_LIMB_BITS: Final = 16
+_TILE: Final = 64  # The positions that are proved together.
+_LIMB_BITS: Final = 16  # A wider value is range-checked in pieces of this size.
 _BATCH_LEAVES_MAX: Final = 1 << 20
 _PIECE_CELLS_MAX: Final = 1 << 16
 
 
 class CircuitSize(NamedTuple):
-    """Upper bounds. The real cells are at least 7/8 of theirs, and the other counts half."""
+    """Upper bounds. The true `cells` are at least 7/8 of the bound, and the other counts half."""
 
     cells: int
     messages: int
@@ -51,7 +54,7 @@ class CircuitSize(NamedTuple):
 class _Table(NamedTuple):
     rows: int
     columns: int = 1
-    log_step: int = 0
+    log_step: int = 0  # Activations with different steps need different tables.
 
 
 def circuit_size(model: Architecture, positions: int, reply_tokens: int) -> CircuitSize:
@@ -120,8 +123,8 @@ def _lookups(
         add(stream, 26, layer.output_shift, 26, layer.down_shift)
         add(hidden, layer.hidden_shift)
         add(hidden * model.gated, 16, layer.up_shift)
-        tables[_Table(1 << 14, 3)] += scores
-        tables[_Table(1 << 16, 2, layer.activation_log_step)] += hidden
+        tables[_Table(1 << 14, 3)] += scores  # Softmax's exponential.
+        tables[_Table(1 << 16, 2, layer.activation_log_step)] += hidden  # The activation.
     for bits, count in widths.items():
         for low in range(0, bits, _LIMB_BITS):
             tables[_Table(1 << min(bits - low, _LIMB_BITS))] += count
@@ -188,6 +191,7 @@ def _weight_cells(architecture_json: str) -> int:
 
 
 def _queries(security: int, rate: float) -> int:
+    """Returns how many columns to open, if each misses a forgery with chance (1 + rate) / 2."""
     return math.ceil((security + 2) / -math.log2((1 + rate) / 2))
 
 

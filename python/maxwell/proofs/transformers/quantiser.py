@@ -3,6 +3,7 @@
 A tensor's *step* is the real value of one integer unit. A normalised row has a known Euclidean
 length, so Cauchy–Schwarz bounds each dense layer for every input, and the steps follow from the
 weights alone. Norm gains and channel steps are folded into the weights of the next dense layer.
+A layer's integer sums are divided by 2^*shift*. The *stream* is the residual that layers add to.
 
 All arithmetic follows the rules of `reproducible_math`, because the result determines the digest.
 """
@@ -136,7 +137,7 @@ class Quantiser:
         self._residual_step_min = max(
             math.sqrt(config.epsilon * config.width) / (1 << 27), power_of_two(-30)
         )
-        self._capped = False
+        self._capped = False  # Whether the stream has `CAPPED_RANGE`, after a first pass failed.
         self._can_overflow = False
 
     def write(self, weights: CheckpointWeights) -> QuantisedModel:
@@ -219,7 +220,7 @@ class Quantiser:
         for number, block in enumerate(blocks):
             layer, stream = self._write_block(number, block, stream)
             layers.append(layer)
-            if 4 * (number + 1) // len(blocks) > 4 * number // len(blocks):
+            if 4 * (number + 1) // len(blocks) > 4 * number // len(blocks):  # At each quarter.
                 self._progress(f"Converted {number + 1} of {len(blocks)} layers")
         return tuple(layers), stream
 
@@ -266,6 +267,7 @@ class Quantiser:
         return layer, stream
 
     def _epsilon(self, stream: _Signal) -> int:
+        """Converts a norm's ε to the units of the stream's integer sum of squares."""
         step = float(stream.step[0])
         return max(1, round(self._config.epsilon * self._config.width / (step * step)))
 

@@ -194,9 +194,9 @@ def _find_reusable(
 
 
 def _hash_and_repair_unrounded(store: ModelStore, source: str) -> str:
-    """Returns the hash of a checkpoint's public variant.
+    """Imports a checkpoint again without hiding, and returns the hash that its variants share.
 
-    Hiding models from earlier releases consist of the same files, so this also repairs them.
+    Earlier releases stored a hiding model with these unrounded files, so this also repairs it.
     """
     from maxwell.proofs.transformers.importer import write_public_variant
 
@@ -254,7 +254,8 @@ def _record_source(
 ) -> None:
     """Records where a model came from, so that `find_source` finds the model without importing.
 
-    A new model ranks last under its name, unless it replaces an unusable one with its settings.
+    Of the models with one name, the lowest *rank* is chosen. A new model ranks last, unless it
+    replaces an unusable one with its settings.
     """
     with locked_directory(store.folder, wait=True):
         models = _transformers(store)
