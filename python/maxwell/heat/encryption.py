@@ -41,8 +41,8 @@ class _SenderState:
     def __init__(self, boot: int, cipher: ChaCha20Poly1305) -> None:
         self.boot = boot
         self.cipher = cipher
-        self.highest = -1
-        self.seen = 0
+        self.highest = -1  # The highest packet counter received.
+        self.seen = 0  # Bit n is set if the counter `highest - n` was received.
 
     def fresh(self, counter: int) -> bool:
         """Whether a packet counter is unseen and not too old for the replay window."""
@@ -52,7 +52,6 @@ class _SenderState:
         return behind < WINDOW_BITS and not self.seen >> behind & 1
 
     def mark(self, counter: int) -> None:
-        """Marks a counter as seen in the replay window."""
         if counter > self.highest:
             shift = counter - self.highest
             self.seen = (self.seen << shift | 1) & (1 << WINDOW_BITS) - 1 if shift < 64 else 1

@@ -55,7 +55,6 @@ class OfferBook:
         return True
 
     def expire(self, now_ms: int) -> None:
-        """Removes expired offers."""
         if self.offers:
             self.offers = [offer for offer in self.offers if offer.expires_ms > now_ms]
 

@@ -85,7 +85,7 @@ class PeerEntry:
         self.boot = entry.boot
         self.seq = entry.seq
         self.birth_ms = birth_ms
-        self.sent = 0
+        self.sent = 0  # How often this report has been relayed.
 
 
 SUBJECT: Final = Struct("<4xQII")
@@ -119,11 +119,11 @@ class GossipView:
         self._verifier = verifier
         self._rng = rng
         self._counters = counters
-        self._seen: OrderedDict[int, tuple[int, int]] = OrderedDict()
+        self._seen: OrderedDict[int, tuple[int, int]] = OrderedDict()  # Evicted (boot, seq).
         self._bans: OrderedDict[int, None] = OrderedDict()
         self._near_turn = 0
-        self._deck: list[int] = []
-        self._floor_ms = -ENTRY_TTL_MS
+        self._deck: list[int] = []  # The shuffled peers that have yet to get their turn.
+        self._floor_ms = -ENTRY_TTL_MS  # An unknown node's report must be newer than this.
         self._oldest_ms = 0
         """Lower bound on the creation time of the stored thermal reports."""
         self.good: dict[bytes, tuple[bytes, Entry]] | None = None

@@ -61,17 +61,17 @@ class Entry(NamedTuple):
     seq: int
     t_ms_low: int
     t_ms_high: int
-    t_cc: int
-    t_hat_cc: int
-    t_in_cc: int
+    t_cc: int  # The temperature, in 0.01 °C.
+    t_hat_cc: int  # The predicted temperature.
+    t_in_cc: int  # The temperature of the inlet air.
     power_w: int
     meter_w: int
     headroom_w: int
     ln_price_milli: int
     resistance: int
-    wanted_w: int
-    offer_w: int
-    prev: int
+    wanted_w: int  # The load that the node needs to shed.
+    offer_w: int  # The power that it has reserved for peers.
+    prev: int  # The `entry_hash` of its previous report.
 
     @property
     def ln_price(self) -> float:

@@ -142,13 +142,13 @@ class ThermalController:
         )
         self._socket: socket.socket | None = None
         self._timers: list[tuple[int, int, Timer]] = []
-        self._order = 0
+        self._order = 0  # Breaks ties between timers in the heap.
         self._now_ms = 0
-        self._read_ms: int | None = None
+        self._read_ms: int | None = None  # When the next reading is due; None before the start.
         self._hello_ms = 0
         self._decisions: list[Decision] = []
-        self._outgoing: dict[int, int] = {}
-        self._incoming: dict[int, int] = {}
+        self._outgoing: dict[int, int] = {}  # The deadline of each accepted job that has yet to go.
+        self._incoming: dict[int, int] = {}  # The same for jobs that have yet to start here.
         self._drained = False
 
     # --- jobs -------------------------------------------------------------------------------
@@ -192,6 +192,7 @@ class ThermalController:
         self.core.set_feed_limit(self._now_ms, inf)
 
     def _start_drain(self) -> None:
+        """Evacuates the node by limiting its power feed to idle, which makes all load excess."""
         core = self.core
         if core.host.is_healthy:
             core.set_feed_limit(self._now_ms, core.settings.idle_w)

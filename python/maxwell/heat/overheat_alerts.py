@@ -67,7 +67,7 @@ class Rumour:
         self.entry = entry
         self.birth_ms = birth_ms
         self.hops = hops
-        self.time_to_trip_ds = ttt_ds
+        self.time_to_trip_ds = ttt_ds  # In tenths of a second.
         self.copies = copies
 
     @property
@@ -110,8 +110,8 @@ class DistressGossip:
         self._queue: list[Rumour] = []
         self._seen: OrderedDict[tuple[int, int, int], None] = OrderedDict()
         self._last: OrderedDict[tuple[int, bool], int] = OrderedDict()
-        self._deck: list[int] = []
-        self._zones: dict[int, int] = {}
+        self._deck: list[int] = []  # The shuffled peers that have yet to get their turn.
+        self._zones: dict[int, int] = {}  # The time of each zone's latest alarm.
         self.nodes = 1
         """Cluster size, which determines the retransmission count."""
 
@@ -121,7 +121,6 @@ class DistressGossip:
         return bool(self._queue)
 
     def has_seen(self, node: int, boot: int, seq: int) -> bool:
-        """Returns whether the given message has been received."""
         return (node, boot, seq) in self._seen
 
     def start(self, now_ms: int, wire: bytes, time_to_trip_s: float) -> bool:

@@ -48,7 +48,6 @@ class PeerDirectory:
         self._addresses: OrderedDict[int, Address] = OrderedDict()
 
     def address(self, node: int) -> Address | None:
-        """Returns a node's last known address, or None."""
         return self._addresses.get(node)
 
     def set_address(self, node: int, address: Address) -> None:

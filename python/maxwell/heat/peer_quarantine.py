@@ -101,7 +101,7 @@ class PowerReportChecker:
     __slots__ = ("_recent", "_strikes")
 
     def __init__(self) -> None:
-        self._strikes: dict[int, tuple[int, int]] = {}
+        self._strikes: dict[int, tuple[int, int]] = {}  # Mismatches in a row, and the last `seq`.
         self._recent: dict[int, list[float]] = {}
 
     def check(self, node: int, seq: int, claimed_w: float, outlet_w: float) -> bool:

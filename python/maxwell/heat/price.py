@@ -1,8 +1,9 @@
 """Computes a node's energy price from its predicted temperature.
 
-With relative heat h = (T̂ − 45)/(T_trip − 45), the target is ln p* = 4 (max(0, h − 0.6)/0.4)² + 1.5
-(h − r). ln p tracks it at up to +0.9 and −0.3 per second. The reference r averages the peers' mean
-heat h̄ and a constant.
+T̂ is the predicted temperature, T_trip its limit and p the ratio of price to cost. With relative
+heat h = (T̂ − 45)/(T_trip − 45), the target is ln p* = 4 (max(0, h − 0.6)/0.4)² + 1.5 (h − r).
+ln p tracks it at up to +0.9 and −0.3 per second. The reference r averages the peers' mean heat and
+a constant. These numbers are the defaults in `HeatSettings`, where 1.5 is `kappa`.
 
 The first (barrier) term is absolute: if all nodes are hot, all prices rise and demand falls. The
 second (relative) term only redistributes work. `docs/design/heat.md` discusses stability.

@@ -30,12 +30,12 @@ class SensorHealth:
 
     def __init__(self) -> None:
         self.failure = ""
-        self._good_since_ms: int | None = None
-        self._valid_ms = 0
+        self._good_since_ms: int | None = None  # The start of the current run of good readings.
+        self._valid_ms = 0  # The time of the latest plausible reading.
         self._t_c = math.nan
-        self._changed_ms = 0
-        self._baseline_w = POWER_W_MIN
-        self._unanswered_ms = 0
+        self._changed_ms = 0  # When the reading last changed, to `_t_c`.
+        self._baseline_w = POWER_W_MIN  # The power just after that change.
+        self._unanswered_ms = 0  # For how long the power has since been far from that baseline.
 
     def update(self, now_ms: int, t_c: float, power_w: float) -> None:
         """Processes an unfiltered reading."""

@@ -66,57 +66,57 @@ class HeatSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
     nominal_h: float = 0.5
     """Constant part of the price reference, which false reports cannot affect."""
-    barrier_start: float = 0.6
+    barrier_start: float = 0.6  # The normalised temperature above which the price rises steeply.
     barrier_gain: float = 4.0
     trim: float = 0.25
     """Fraction of peer values dropped from each end for the trimmed mean."""
-    slew_up_per_s: float = 0.9
+    slew_up_per_s: float = 0.9  # With the next field, how fast ln(price) may change.
     slew_down_per_s: float = 0.3
-    hysteresis_ln: float = 0.0
-    softness_ln: float = 0.5
-    residence_s: float = 10.0
-    redecide_s_min: float = 10.0
+    hysteresis_ln: float = 0.0  # The saving that a voluntary move must exceed.
+    softness_ln: float = 0.5  # The further saving at which such a move becomes certain.
+    residence_s: float = 10.0  # How long a process stays before it may move voluntarily.
+    redecide_s_min: float = 10.0  # Bounds the mean time between a process's decisions to move.
     redecide_s_max: float = 120.0
     loop_gain: float = 0.7
     """Target gain-delay product K·D. The price loop oscillates at π/2.
 
     See `maxwell.heat.price_loop_stability`.
     """
-    distress_below_trip_k: float = 3.0
+    distress_below_trip_k: float = 3.0  # A node this close to the trip point evacuates.
     boost_s: float = 0.0
     """Time that throttling gets to cool a real CPU that added load has taken to its limit."""
-    distress_horizon_s: float = 30.0
-    distress_floor_c: float = 70.0
-    distress_slope_k_per_s: float = 0.15
+    distress_horizon_s: float = 30.0  # So does one that will reach it within this time.
+    distress_floor_c: float = 70.0  # That prediction counts only above this temperature.
+    distress_slope_k_per_s: float = 0.15  # It also needs at least this rate of heating.
     fault_resistance_ratio: float = 2.0
     """Ratio of instantaneous to learned thermal resistance that indicates fan failure."""
     fault_confirm_s: float = 4.0
     distress_interval_s: float = 60.0
     """Minimum interval between distress messages from one node."""
-    offers_wanted: float = 16.0
+    offers_wanted: float = 16.0  # How many peers should answer a distress message with an offer.
     informed_max: float = 120.0
     """Number of nodes that a hop-limited distress message reaches: 3 + 9 + 27 + 81."""
     offer_discount_ln: float = 0.5
     offer_ttl_s: float = 30.0
     offer_headroom_ratio: float = 0.8
     offer_w_max: float = 120.0
-    leave_per_s: float = 0.25
-    freeze_after_s: float = 4.0
+    leave_per_s: float = 0.25  # The fraction of its processes that an evacuation moves each second.
+    freeze_after_s: float = 4.0  # `evacuation_planner.freeze_count` explains these four.
     freeze_per_s: float = 0.30
     freeze_time_to_trip_s: float = 6.0
     freeze_below_trip_k: float = 2.5
-    rebid_s: float = 5.0
+    rebid_s: float = 5.0  # The interval between tries to resume or move frozen processes.
     unpaid_s: float = 10.0
     """Time that a process may bid below the price before it is frozen."""
     migration_j: float = 30.0
     """Energy cost of a migration, which the savings must repay within a minute."""
-    suspend_load_w: float = 5.0
-    exit_below_trip_k: float = 15.0
-    exit_hold_s: float = 60.0
-    ramp_per_10s: float = 0.10
-    token_refill_per_s: float = 0.05
+    suspend_load_w: float = 5.0  # An evacuated host suspends once its load is below this.
+    exit_below_trip_k: float = 15.0  # It must cool this far below the trip point to wake.
+    exit_hold_s: float = 60.0  # It must stay that cool for this long.
+    ramp_per_10s: float = 0.10  # It then opens this fraction of its spare power every 10 s.
+    token_refill_per_s: float = 0.05  # Limits voluntary arrivals; see `migration_admission`.
     token_w_max: float = 60.0
-    penalty_ln: float = 2.0
+    penalty_ln: float = 2.0  # Added to the price of a node that did less work than was paid for.
     penalty_s: float = 60.0
     resistance_k_per_w: float = 0.16
     """Initial thermal resistance, refined from sensor readings."""

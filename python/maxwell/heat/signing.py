@@ -95,7 +95,6 @@ class KeyRing:
         return node
 
     def public_key(self, node: int) -> bytes | None:
-        """Returns a node's key, if it is known."""
         key = self._keys.get(node)
         return None if key is None else key.public_bytes_raw()
 

@@ -117,10 +117,10 @@ class ThermalEstimate:
         self._sink_c = 0.0
         self._sink_slope = 0.0
         self._trend: TemperatureTrend | None = None
-        self._fault_s = 0.0
-        self._stuck_s = 0.0
+        self._fault_s = 0.0  # For how long cooling has seemed to fail.
+        self._stuck_s = 0.0  # For how long the reading has ignored a change in power.
         self._last_raw = inf
-        self._power_then_w = 0.0
+        self._power_then_w = 0.0  # The power when the reading last changed, to `_last_raw`.
         self.ready = False
         self.trusted = False
         self.t_c = settings.reference_c

@@ -17,7 +17,7 @@ from maxwell.heat.overheat_state_machine import is_hot
 if TYPE_CHECKING:
     from maxwell.heat.settings import HeatSettings
 
-BLOCKS: Final = 5
+BLOCKS: Final = 5  # A steady rise or a plateau spans this many blocks of `BLOCK_S`.
 BLOCK_S: Final = 4.0
 """Readings are averaged over this time, which smooths a sensor's steps of 1 K."""
 BLOCKS_KEPT: Final = 75
@@ -47,8 +47,10 @@ class TemperatureTrend:
 
     def __init__(self, settings: HeatSettings) -> None:
         self._settings = settings
-        self._history: deque[tuple[float, float, float]] = deque()
-        self._blocks: deque[tuple[float, float]] = deque(maxlen=BLOCKS_KEPT)
+        self._history: deque[tuple[float, float, float]] = deque()  # Time, temperature, power.
+        self._blocks: deque[tuple[float, float]] = deque(maxlen=BLOCKS_KEPT)  # Mean °C and W.
+        # Until `_explained_until_s`, added load explains a rise. `_unsteady_s` is the latest time
+        # without a steady, unexplained one.
         self._block_end_s = self._explained_until_s = self._boost_until_s = self._unsteady_s = 0.0
         self.slope_k_per_s = 0.0
         self.defies_throttling = self.is_boosting = False

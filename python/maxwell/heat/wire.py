@@ -26,9 +26,9 @@ class Kind(IntEnum):
 
     HEAT = 1
     """Up to eight entries; see `gossip_entry`."""
-    DISTRESS = 2
-    OFFER = 3
-    RESERVE = 4
+    DISTRESS = 2  # Alerts about overheating nodes and failing zones.
+    OFFER = 3  # Spare power that is reserved for an overheating peer.
+    RESERVE = 4  # A request to reserve a process's power, which GRANT or REFUSE answers.
     GRANT = 5
     REFUSE = 6
     WHO = 10
@@ -38,7 +38,7 @@ class Kind(IntEnum):
     """A push-sum share, used only by the simulator's comparison policy."""
     PROOF = 13
     """Proof that a node signed two different thermal reports with the same sequence number."""
-    WITNESS = 14
+    WITNESS = 14  # An accusation that a peer misreports its power.
     HANDOVER = 15
     """A request to accept a process against an existing reservation."""
     TAKEN = 16
@@ -88,11 +88,11 @@ _KIND_MAX: Final = int(Kind.TAKEN)
 class ReservationMessage(NamedTuple):
     """The payload of reservation and handover packets."""
 
-    other: int
+    other: int  # The recipient.
     process: int
     watts: int
     ln_price_milli: int
-    deal: int
+    deal: int  # The ID of the reservation on the node that takes the process.
 
 
 def parse_header(data: bytes) -> Header | None:

@@ -41,7 +41,7 @@ class AlertRelay:
         self._rumours = rumours
         self._alarms: dict[int, int] = {}
         """Expiry time in milliseconds of each zone's alarm."""
-        self._distressed: dict[int, int] = {}
+        self._distressed: dict[int, int] = {}  # When each node of this zone last sent an alert.
         self._is_timer_set = False
 
     def broadcast_distress(self, now_ms: int) -> None:

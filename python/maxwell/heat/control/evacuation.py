@@ -60,7 +60,7 @@ class Evacuation:
         self.book = OfferBook()
         self._evacuation_budget = 0.0
         """How many processes may move now. It refills over time, which paces the moves."""
-        self._evacuation_size = 0
+        self._evacuation_size = 0  # The number of running processes when the evacuation began.
 
     # States.
 
@@ -136,7 +136,7 @@ class Evacuation:
                 break
             offer = self._take_offer(now_ms, process)
             if offer is None:
-                if since_s > 2.0 and process.asked_ms <= now_ms:
+                if since_s > 2.0 and process.asked_ms <= now_ms:  # After 2 s, it asks a peer.
                     self._migration.request_best_target(now_ms, process)
                 continue
             self._evacuation_budget -= 1

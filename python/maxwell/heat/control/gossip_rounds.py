@@ -89,7 +89,7 @@ class GossipRounds:
         if isolated or (self._seeds and self._rng.random() < SEED_CONTACT_PROBABILITY):
             # Contact seeds while too few peers are known, and occasionally afterwards so that the
             # cluster rejoins after a partition.
-            payload = own + b"\0\0"
+            payload = own + b"\0\0"  # The entry, with an age of 0.
             for to in self._rng.sample(self._seeds, min(3 if isolated else 1, len(self._seeds))):
                 self._outbox.send(to, Kind.HEAT, payload, 1)
         for proof in view.proofs:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from maxwell.heat.settings import HeatSettings
 
 
-LOCKOUT_MS: Final = 2_000
+LOCKOUT_MS: Final = 2_000  # How long a process waits to try again after a failed move.
 PROCESSES_MAX: Final = 4_096
 MEAN_WINDOW_ROUNDS: Final = 60
 """Seconds over which the peers' mean temperature is averaged."""

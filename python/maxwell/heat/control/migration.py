@@ -110,7 +110,7 @@ class Migration:
         ]
         if not frozen:
             return
-        here = self._host.is_healthy and not self._host.guard.braking
+        here = self._host.is_healthy and not self._host.guard.braking  # It is not throttled.
         free_w = self._host.free_w()
         for process in by_value(frozen)[:REBIDS_PER_TICK]:
             affordable = self._targets.can_afford(process, self._host.ln_price + 0.1)
