@@ -107,9 +107,9 @@ class RaceController:
             is_judged=is_judged,
         )
         self.state = RaceState(config, footprint, self._trials, self._policy, history, store)
-        self._turns: dict[int, asyncio.Task[None]] = {}
-        self._short_surveys = 0
-        self._is_out_of_funds = False
+        self._turns: dict[int, asyncio.Task[None]] = {}  # Those in progress, by trial index.
+        self._short_surveys = 0  # How many surveys in a row have found the account too low.
+        self._is_out_of_funds = False  # Once set, no further trial starts.
         self._has_free_memory = True
 
     async def run(self) -> None:
@@ -137,6 +137,7 @@ class RaceController:
             self.state.finish()
 
     def _check_limits(self, elapsed_s: float) -> None:
+        """Ends the race early enough to pay for the shutdown, a model call and a last judge."""
         config, used_uj = self._config, self.state.used_uj
         reserve_uj = min(config.budget_uj // 10, SHUTDOWN_UJ_PER_SLOT * self._slots)
         reserve_uj += max((trial.mean_call_uj for trial in self.state.started), default=0)

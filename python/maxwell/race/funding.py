@@ -35,7 +35,7 @@ class RaceAccount:
         self.name: Final = name
         self._node = node
         self._is_own = budget_uj is not None
-        self._outstanding_uj = budget_uj or 0
+        self._outstanding_uj = budget_uj or 0  # The part that has not been transferred yet.
         self._is_open = False
 
     async def open(self) -> None:

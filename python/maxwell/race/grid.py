@@ -223,5 +223,4 @@ def _fill(template: str, values: Mapping[str, str], quote: Callable[[str], str] 
 
 
 def race_error(message: str, hint: str | None = None) -> ConfigError:
-    """Returns the error for an invalid option of a race."""
     return ConfigError(message, code="MX1070", hint=hint)

@@ -54,7 +54,7 @@ class Job:
         self._node = node
         self._process = process
         self.status = status
-        self._is_settled = False
+        self._is_settled = False  # Whether `kill` has collected the final status and output.
         self._follower = asyncio.create_task(self._follow(on_output))
 
     @classmethod

@@ -55,7 +55,7 @@ class Journal:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._size = 0
+        self._size = 0  # The length of the complete lines, after which the next write begins.
         self._pending = bytearray()
 
     def read(self) -> Iterator[Entry]:
@@ -73,7 +73,7 @@ class Journal:
                     break
                 size += len(line)
                 try:
-                    if number > 1:
+                    if number > 1:  # The first line is the header.
                         yield _DECODER.decode(line)
                 except (msgspec.DecodeError, UnicodeError) as error:
                     raise ConfigError(

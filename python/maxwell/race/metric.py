@@ -69,10 +69,10 @@ class MetricReader:
         self._pattern = pattern
         self._sign = sign
         self._splitters: defaultdict[int, LineSplitter] = defaultdict(LineSplitter)
-        self._values: list[float] = []
-        self._curve: list[float] = []
+        self._values: list[float] = []  # Unread values for the policy, merged in a burst.
+        self._curve: list[float] = []  # Unread values for the record.
         self._count = 0
-        self._redrawn_text: str | None = None
+        self._redrawn_text: str | None = None  # The previous value, if its line is redrawn.
         self.lines = 0
         self.last_line = self.error_line = ""
         self.unreadable: str | None = None

@@ -17,7 +17,7 @@ The scores are:
   from a prior of 0.5.
 - `effort`: Energy of computation, model calls and the judge since the first value. A turn counts as
   at least 0.5 W, so a sleeping trial cannot hold its slot.
-- `entry`: Median energy of start-up and two values.
+- `entry`: Median energy of start-up and two values, after which a trial has *warmed up*.
 
 A further slot runs a trial that scores at least as a new one would, or within ln 10 of the best
 running trial.
@@ -57,7 +57,7 @@ CROWDED_RENT_RATIO: Final = 0.5
 """Trials that may yet win wait for as long as all rent is below this share of the effort."""
 SLOW_START_BUDGET_DIVISOR: Final = 10
 """A tenth of the budget may go to running weak trials halfway, in case they start slowly."""
-RESTART_PENALTY: Final = 3.0
+RESTART_PENALTY: Final = 3.0  # Lowers the score of a stopped trial, which must repeat its work.
 _DOUBLINGS_MAX: Final = 40
 
 
@@ -260,7 +260,7 @@ class Policy:
         for number in waiting:
             effort_uj = max(self._trials[number].effort_uj, self._standings.warm_up_uj)
             ratio = NEGLECT_RATIO if number in self._live else ADMISSION_NEGLECT_RATIO
-            if ratio * effort_uj * self._started < self._total_uj:
+            if ratio * effort_uj * self._started < self._total_uj:  # It has been neglected.
                 return number
         return None
 

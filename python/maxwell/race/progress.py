@@ -45,8 +45,8 @@ class Progress:
         self.is_done = False
         self.has_finished = False
         self._latest = (math.inf, math.inf, math.inf)
-        self._record_efforts_uj: list[int] = []
-        self._records: list[float] = []
+        self._record_efforts_uj: list[int] = []  # The effort at each of `_records`.
+        self._records: list[float] = []  # Each value that was a new `best`.
 
     def advance(self, effort_uj: int, values: Sequence[float] = ()) -> None:
         """Adds effort, and the values that the trial reported at even intervals during it."""

@@ -78,6 +78,7 @@ def outlier_warning(winner: str, trials: Mapping[str, ValueSummary], sign: int) 
     """Returns a warning if another trial ends clearly better than the one with the best value."""
     name = min(trials, key=lambda name: trials[name].median)
     won, rival = trials[winner], trials[name]
+    # The winner's median must trail by more than the rival's own spread of values.
     is_behind = won.median - rival.median > rival.median - rival.best
     if won.is_improving or not is_behind:
         return None

@@ -1,4 +1,9 @@
-"""Scores the trials of a race against each other, and learns how far to trust early values."""
+"""Scores the trials of a race against each other, and learns how far to trust early values.
+
+Trials are compared at *rungs*: after 1, 2, 3, 4, 6, 8, … values. A score falls with the distance to
+the goal, with the trial's rank at its latest rung and with its effort; `policy` has the formula.
+The rank counts only as far as trials have kept their order between an early and a late rung.
+"""
 
 from __future__ import annotations
 
@@ -46,10 +51,10 @@ class Standings:
         self.leader: Progress | None = None
         self.warm_up_uj = 0
         self._target = target
-        self._values: defaultdict[int, list[float]] = defaultdict(list)
-        self._arrivals: defaultdict[int, list[Progress]] = defaultdict(list)
+        self._values: defaultdict[int, list[float]] = defaultdict(list)  # Sorted, by rung.
+        self._arrivals: defaultdict[int, list[Progress]] = defaultdict(list)  # By rung.
         self._reporters: deque[Progress] = deque(maxlen=SAMPLE_SIZE)
-        self._agreement = PRIOR_CORRELATION * PRIOR_OBSERVATIONS
+        self._agreement = PRIOR_CORRELATION * PRIOR_OBSERVATIONS  # The sum of the observations.
         self._observations = PRIOR_OBSERVATIONS
 
     def advance(self, trial: Progress, effort_uj: int, values: Sequence[float]) -> None:

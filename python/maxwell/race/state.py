@@ -143,7 +143,7 @@ class RaceState:
             trial.name: TrialHistory(trial, history.trials.get(trial.name), store, config.sign)
             for trial in trials
         }
-        self._active: dict[str, TrialHistory] = {}
+        self._active: dict[str, TrialHistory] = {}  # The trials with an open attempt.
         used = (trial.spec.parameters for trial in trials if trial.spec.parameters)
         self._sampler = config.search and Sampler(config.search, used)
         self._smoothers: dict[str, ValueSummary] = {}
@@ -157,7 +157,7 @@ class RaceState:
                 policy.restore(number, curve, has_finished=saved.result.state == "finished")
             self._check_values(trial, is_final=saved.result.state == "finished")
         kept = (trial for trial in trials if trial.name in history.kept)
-        self._best_kept = sorted(kept, key=self.rank)[:1]
+        self._best_kept = sorted(kept, key=self.rank)[:1]  # The best that does not run again.
 
     def begin(self, trial: Trial) -> None:
         """Opens an attempt, unless one is open. Call this before each turn."""
@@ -206,7 +206,6 @@ class RaceState:
         self._warnings.setdefault(kind, text)
 
     def result(self) -> RaceResult:
-        """Returns the current state of the race."""
         config = self._config
         for history in self._active.values():
             history.refresh()

@@ -41,7 +41,7 @@ class SavedTrial:
     """The effort and signed value of each report of the latest attempt."""
     open_attempt: Started | None = None
     """The attempt that was in progress at a crash."""
-    needs_score: bool = False
+    needs_score: bool = False  # Whether it ran after its judge last did.
 
 
 class SavedRace:

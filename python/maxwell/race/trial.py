@@ -86,9 +86,9 @@ class Trial:
         # *Retired* jobs are its exited judges, and its *earlier* run if it was restarted.
         self._retired_metered_uj = self._retired_used_uj = self._retired_microusd = 0
         self._earlier_uj = self._earlier_microusd = 0
-        self._idle_effort_uj = 0
-        self._active_uj = 0
-        self._wake: asyncio.Future[None] | None = None
+        self._idle_effort_uj = 0  # The effort added for time in which it drew less than 0.5 W.
+        self._active_uj = 0  # The metered energy when energy use last reset `idle_s`.
+        self._wake: asyncio.Future[None] | None = None  # Ends the wait in `watch` early.
         self._pauses: deque[Pause] = deque(maxlen=PAUSES_MAX)
         self._pause_count = 0
         self._is_pruned = False
