@@ -1,4 +1,4 @@
-"""The CBOR of proof files, claims and commitments: no tags, text keys and at most two levels."""
+"""The CBOR of proof files, claims and commitments, which has no tags, and only strings as keys."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ def dumps(value: object) -> bytes:
     return import_optional("cbor2").dumps(value, canonical=True)
 
 
-def loads(data: bytes) -> object:
+def loads(data: bytes, *, levels: int = 1) -> object:
     """Parses untrusted bytes. The caller checks that they are canonical by encoding them again.
 
-    Some tags, and keys that are not strings, would take the library more than linear time.
+    Containers may have that many `levels`. Some tags, and keys that are not strings, would take the
+    library more than linear time.
 
     Raises:
         ValueError: they are malformed, or not of this subset.
@@ -24,7 +25,7 @@ def loads(data: bytes) -> object:
     every_tag = defaultdict[int, object](lambda: _refuse_tag)
     try:
         return cbor2.loads(
-            data, max_depth=2, semantic_decoders=every_tag, strict_hashable_types=True
+            data, max_depth=levels, semantic_decoders=every_tag, strict_hashable_types=True
         )
     except cbor2.CBORDecodeError as error:
         raise ValueError(str(error)) from error

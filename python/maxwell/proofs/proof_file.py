@@ -29,6 +29,8 @@ TRANSFORMER_FORMATS: Final = (REPLY_FORMAT, EMBEDDING_FORMAT)
 FILE_BYTES_MAX: Final = 256 * 1024 * 1024
 """Size limit for a whole proof file."""
 
+_SHORT_MAP_HEADS: Final = range(0xA0, 0xB8)
+"""The first byte of a CBOR map with fewer than 24 entries."""
 _COMMON: Final = {"header": bytes, "context": bytes, "proof": bytes, "lineage": bytes}
 _NETWORK: Final = _COMMON | {"output": bytes, "batch": int}
 _TRANSFORMER: Final = _COMMON | {"prompt": bytes, "tokenizer": bytes, "chat_template": bytes}
@@ -96,13 +98,13 @@ def decode(data: bytes, path: Path | None = None) -> tuple[str, dict[str, object
     if re.fullmatch(rb"[A-Za-z0-9+/\r\n]{256}", data[:256]):
         hint = "the gateway returns proofs in base64; decode the file with `base64 --decode`"
         raise malformed(path, "expected CBOR, found base64 text", hint)
+    # Millions of small items would take a hundred times the file's size in memory.
+    if not data or data[0] not in _SHORT_MAP_HEADS:
+        raise malformed(path, "expected a CBOR map")
     try:
-        decoded = canonical_cbor.loads(data)
+        values = cast("dict[str, object]", canonical_cbor.loads(data))
     except ValueError as error:
         raise malformed(path, "invalid or truncated CBOR") from error
-    if not isinstance(decoded, dict):
-        raise malformed(path, "expected a CBOR map")
-    values = cast("dict[str, object]", decoded)
     file_format = values.pop("format", None)
     known = _FIELD_TYPES.get(file_format) if isinstance(file_format, str) else None
     if not isinstance(file_format, str) or known is None:

@@ -188,7 +188,7 @@ def decode_lineage(data: bytes) -> Lineage:
         )
     malformed = ProofError("the proof's commitment history is malformed", code="MX1706")
     try:
-        decoded = canonical_cbor.loads(data)
+        decoded = canonical_cbor.loads(data, levels=2)
     except ValueError as error:
         raise malformed from error
     if not isinstance(decoded, list) or not 1 <= len(cast("list[object]", decoded)) <= LINEAGE_MAX:
