@@ -235,9 +235,8 @@ def test_judge_that_reads_the_list_is_refused():
 
 LOADS_SETTINGS = "import os, dotenv\ndotenv.load_dotenv()\n"
 SETTINGS = """\
-PRIVATE_KEY="-----BEGIN KEY-----
-q8Fake9w==
------END KEY-----"
+SECRET_PROMPT="Solve it.
+Format: one number"
 ANSWER=42
 DATABASE_PASSWORD=hunter2
 OPENAI_API_KEY=sk-fake
@@ -254,7 +253,7 @@ def test_agent_does_not_run_without_the_settings_that_it_loads(remedy):
 
     refused = run("--confine", *agent, judge="grep -qx 42", out="refused")
 
-    assert (refused.code, "would run without ANSWER\n" in refused.err) == (2, True), refused.err
+    assert (refused.code, "run without ANSWER [MX1060]" in refused.err) == (2, True), refused.err
     done = run("--confine", remedy, *agent, judge="grep -qx 42")
     assert column("score") == ["solved"] * 2, done.err
 
@@ -268,7 +267,8 @@ def test_judge_does_not_run_without_the_settings_that_it_loads():
 
 @needs_sandbox
 def test_env_file_with_only_secrets_needs_no_option():
-    write({".env": "DATABASE_PASSWORD=hunter2", "agent.py": LOADS_SETTINGS + "print(42)"})
+    secrets = "DATABASE_PASSWORD=hunter2\nKEY=-----BEGIN KEY-----\nq8Fake9w==\n-----END KEY-----"
+    write({".env": secrets, "agent.py": LOADS_SETTINGS + "print(42)"})
     done = run("--confine", "--", sys.executable, "agent.py", "{id}")
     assert column("score") == ["solved"] * 2, done.err
 

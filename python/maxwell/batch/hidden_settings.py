@@ -10,9 +10,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.batch.submission import without_secrets
+from maxwell.config.env_file import find_assignments
 from maxwell.errors import ConfigError
 from maxwell.gateway.engine.bypass.bypass_detection import (
-    assigned_values,
+    detect_encoding,
     join_names,
     printable,
     read_regular_file,
@@ -75,6 +76,16 @@ def _hidden_files(files: Ownership, code: Files, view: ProjectView) -> Iterator[
 
 def _settings_in(path: Path) -> set[str]:
     with suppress(OSError):
-        data = read_regular_file(path, SCAN_BYTES_MAX)
-        return set(without_secrets(assigned_values(data or b"")))
+        data = read_regular_file(path, SCAN_BYTES_MAX) or b""
+        return set(without_secrets(dict(_variables(data.decode(detect_encoding(data), "replace")))))
     return set()
+
+
+def _variables(text: str) -> Iterator[tuple[str, str]]:
+    """Leaves out what only looks like an assignment: a line inside a value, or padded base64."""
+    value_end = 0
+    for line in find_assignments(text):
+        if line.value.strip("=") and not line.is_comment and line.span[0] > value_end:
+            yield line.name, line.value
+            if "\n" in line.value:
+                value_end = line.span[1]

@@ -64,15 +64,15 @@ def _check_files(job: ProcessConfig, tasks: TaskTemplate | None) -> list[str]:
         check_unshared(job, tasks)
         check_not_overwritten(job, tasks)
     if job.attempts_folder or (job.confine and tasks and tasks.folder):
-        _check_sandboxes(Ownership(replace(job, folder=Path("/{task}"))))
+        _check_sandboxes(replace(job, folder=Path("/{task}")))
     elif job.confine and tasks:
-        _check_sandboxes(Ownership(job))
+        _check_sandboxes(job)
     return warnings
 
 
-def _check_sandboxes(files: Ownership) -> None:
+def _check_sandboxes(job: ProcessConfig) -> None:
     """Refuses what the sandboxes of a batch visibly cannot give."""
-    job = files.job
+    files = Ownership(replace(job, batch=job.batch or job.name))  # A single job sees more.
     named = {real(files.judge_home / name) for name in files.judge_paths.read}
     for name in list_files(job):
         if real(name) in named:

@@ -249,14 +249,8 @@ def assigned_values(data: bytes) -> dict[str, str]:
     """Returns the variables to which a `.env` file gives a value, with the last one."""
     from maxwell.config.env_file import find_assignments
 
-    values: dict[str, str] = {}
-    quoted_until = 0
-    for line in find_assignments(data.decode(detect_encoding(data), "replace")):
-        if line.value and not line.is_comment and line.span[0] > quoted_until:
-            values[line.name] = line.value
-            if "\n" in line.value:  # Its further lines, such as a private key's, assign nothing.
-                quoted_until = line.span[1]
-    return values
+    lines = find_assignments(data.decode(detect_encoding(data), "replace"))
+    return {line.name: line.value for line in lines if line.value and not line.is_comment}
 
 
 def env_files(cwd: Path, argv: Sequence[str]) -> Iterator[Path]:
