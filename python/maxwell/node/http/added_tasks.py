@@ -75,4 +75,4 @@ async def _stored_list(engine: EngineClient, name: str) -> tuple[TaskList, bool]
         if not columns:
             raise ConfigError(f"tasks: batch {name!r} has no task list", code="MX1009")
         rows += (list(task.values.values()) for task in page.tasks)
-    return TaskList(columns, rows), page.has_exact_values
+    return TaskList(columns, rows), page.progress.has_exact_values

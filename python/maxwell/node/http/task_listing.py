@@ -62,7 +62,7 @@ class TaskListing:
         if is_csv and page.tasks:
             from maxwell.batch.views.task_table import TaskTable
 
-            table = TaskTable(page.tasks[0].values, page.steps, page.grade_floor, page.pick_states)
+            table = TaskTable.of(page.progress)
             encode, self._length_max = table.csv_rows, CELL_LENGTH_MAX
             yield table.csv_header()
         while page.tasks:
@@ -84,17 +84,18 @@ class TaskListing:
         attempt = task.result.deciding_attempt or unrecorded_attempt(task.result)
         if attempt is None or not attempt.latest_pid:
             return TaskOutputs()
+        has_judge = page.progress.has_judge
         if attempt.latest_result_id or attempt.node:
-            return await self._from_cluster(task, attempt, has_judge=page.has_judge)
+            return await self._from_cluster(task, attempt, has_judge=has_judge)
         logged_bytes = page.logged_bytes.get(task.index)
         if logged_bytes is None:
-            return missing_outputs(EXPIRED, attempt, has_judge=page.has_judge)
+            return missing_outputs(EXPIRED, attempt, has_judge=has_judge)
 
         def read() -> TaskOutputs:
             return read_outputs(
                 log_path(self._logs, attempt.latest_pid),
                 attempt,
-                has_judge=page.has_judge,
+                has_judge=has_judge,
                 logged_bytes=logged_bytes,
                 length_max=self._length_max,
             )

@@ -11,7 +11,7 @@ import msgspec
 
 from maxwell.config.tasks import TaskTemplate
 from maxwell.records.api.daily_usage import Used
-from maxwell.records.api.models import Process
+from maxwell.records.api.models import BatchProgress, Process
 from maxwell.records.batch_holds import Hold
 from maxwell.records.call_approvals import Answer, Report
 from maxwell.records.exit_causes import Cancellation
@@ -242,17 +242,9 @@ class TaskPage(msgspec.Struct, frozen=True, tag="task_page"):
     """The response to `GetTasks`; empty after the last task."""
 
     tasks: list[Task]
-    steps: int = 0
-    """The length of the batch's escalation."""
-    grade_floor: float | None = None
-    """See `BatchProgress.grade_floor`."""
-    has_judge: bool = False
+    progress: BatchProgress
     logged_bytes: dict[int, int] = {}
     """By index, the output of the process whose log has a task's outputs, if this node has it."""
-    pick_states: tuple[str, ...] = ()
-    """See `TaskTable`."""
-    has_exact_values: bool = False
-    """See `TaskTemplate`."""
     private_terms: PrivateTerms | None = None
 
 

@@ -7,7 +7,6 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from maxwell.batch.active_usage import with_active_usage
-from maxwell.batch.views.pick_text import row_states
 from maxwell.config.job_names import unqualified_name
 from maxwell.engine.job_status import (
     explain_kept_attempt,
@@ -176,18 +175,11 @@ class JobQueries:
     def task_page(self, request: batch_messages.GetTasks) -> batch_messages.TaskPage:
         status = self._require_batch(request.name)
         tasks = self._batches.queries.tasks(status, request.after, request.count_max)
-        if not status.batch:
-            return batch_messages.TaskPage(tasks)
-        progress = status.batch
-        logged_bytes = self._logged_bytes(tasks) if request.with_logs else {}
+        assert status.batch
         return batch_messages.TaskPage(
             tasks,
-            len(progress.steps),
-            progress.grade_floor,
-            progress.has_judge,
-            logged_bytes,
-            row_states(progress),
-            progress.has_exact_values,
+            status.batch,
+            self._logged_bytes(tasks) if request.with_logs else {},
             self._batches.queries.private_terms(status) if request.with_private_terms else None,
         )
 
