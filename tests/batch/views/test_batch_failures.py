@@ -20,7 +20,7 @@ REASONS = {
     "exited": "exit code 1",
     "timeout": "timed out after 2.03 s",
 }
-NAMES = new_batch(1).results
+NAMES = new_batch(1).results.name
 
 
 def failed(error, cause="exited", verdict="unsolved"):
