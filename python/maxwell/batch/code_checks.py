@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from maxwell.batch.core.versions import TrackedCode, describe_files, has_answer, has_verdict
 from maxwell.config.variants import variant_numbers, variant_of
 from maxwell.errors import ConfigError
@@ -26,15 +28,17 @@ class CodeChange:
     def __init__(
         self, tracked: TrackedCode | None, found: FoundCode | None, variables: tuple[str, ...] = ()
     ) -> None:
+        if tracked is not None:
+            names = sorted({*tracked.changed_env, *variables})
+            tracked = replace(tracked, changed_env=tuple(names))
         self._tracked = tracked
         self._found = found
-        self._variables = variables
         self._agent: Code | None = None  # This and `_judge` are set only if they have changed.
         self._judge: Code | None = None
         self._lost_judge = ""
         if tracked is not None and found is not None:
             agent = found.agent.without(tracked.work)  # Files that the jobs write are not code.
-            self._agent = agent if variables else _if_changed(agent, tracked.agent)
+            self._agent = agent if tracked.changed_env else _if_changed(agent, tracked.agent)
             if found.judge is not None:
                 self._judge = _if_changed(found.judge.without(tracked.work), tracked.judge)
             self._lost_judge = _lost_script(self._judge, tracked.judge)
@@ -67,7 +71,7 @@ class CodeChange:
             code = code.with_judge(self._judge, replaces_verdicts=scored > 0)
         if self._agent is None or not runs_command:
             return code
-        changed = [*self._agent.changed_files(code.agent), *self._variables]
+        changed = [*self._agent.changed_files(code.agent), *code.changed_env]
         affected = self._affected(results(), vary, changed)
         if not allows_new_agent and any(map(has_verdict, affected)):
             raise ConfigError(
@@ -78,7 +82,7 @@ class CodeChange:
                 "--allow-new-agent, and the score shows both versions",
             )
         has_answers = any(map(has_answer, self._affected(results(), vary, changed)))
-        return code.with_agent(self._agent, self._variables, scored, has_answers=has_answers)
+        return code.with_agent(self._agent, scored_before=scored, has_answers=has_answers)
 
     def _affected(
         self, results: Iterable[tuple[int, TaskResult]], vary: Vary, changed: list[str]

@@ -184,7 +184,6 @@ def without_run_options(body: Submission) -> Submission:
         is_resume=False,
         has_new_judge=False,
         allows_new_agent=False,
-        changed_env=[],
         task_ids=[],
     )
 

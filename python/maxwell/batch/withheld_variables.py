@@ -1,4 +1,4 @@
-"""Checks that a batch's next run has the secret variables that its node did not keep."""
+"""Compares the variables of a batch's next run with its last. A node keeps all but the secrets."""
 
 from __future__ import annotations
 
@@ -20,9 +20,22 @@ _OF_ONE_TERMINAL: Final = re.compile(
 
 def missing_variables(retry: Submission) -> tuple[str, ...]:
     """Returns the withheld variables that a submission does not bring again."""
-    env = cast("Mapping[str, str]", (retry.process or {}).get("env", {}))
-    missing = (name for name in retry.withheld_env if name not in env)
+    missing = (name for name in retry.withheld_env if name not in _env(retry))
     return tuple(sorted(name for name in missing if not _OF_ONE_TERMINAL.fullmatch(name)))
+
+
+def changed_variables(kept: Submission, retry: Submission) -> tuple[str, ...]:
+    """Returns the kept variables that have another value now.
+
+    New ones do not count, because they usually repair a command that could not run. Nor does
+    `PATH`, which selects installed packages, and which a client extends for a judge function.
+    """
+    old, new = _env(kept), _env(retry)
+    return tuple(name for name in sorted(old.keys() - {"PATH"}) if new.get(name) != old[name])
+
+
+def _env(submission: Submission) -> Mapping[str, object]:
+    return cast("Mapping[str, object]", (submission.process or {}).get("env", {}))
 
 
 def check_withheld(batch: str, missing: Sequence[str]) -> None:

@@ -116,7 +116,6 @@ def retry_submission(
     asked = replace(kept, process=process | {"transcripts": terms.get("transcripts")})
     offered = _caller_variables(asked, given, address) if inherits else {}
     env = dict(cast("Mapping[str, str]", process.get("env", {})))
-    changed = [name for name, value in given.items() if env.get(name, value) != value]
     # Take a provider's address and key both from the caller, so that no key goes to another's host.
     wanted = {*kept.withheld_env, *server_variables(offered)}
     env |= {k: v for k, v in offered.items() if k in wanted or is_provider_variable(k)}
@@ -129,7 +128,6 @@ def retry_submission(
         kept,
         process=process | ({"env": env} if env else {}),
         allows_new_agent=bool(terms.get("allow_new_agent")),
-        changed_env=changed if process.get("judge") else [],
         has_default_parallel=kept.has_default_parallel and terms.get("parallel") is None,
     )
     return _with_local_sources(work, address) if address.requires_upload else work

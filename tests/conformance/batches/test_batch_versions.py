@@ -16,7 +16,7 @@ import pytest
 import maxwell
 from maxwell.errors import ConfigError
 from support.conformance.deployment import Daemon, cli, output_of
-from support.conformance.scored_batch import open_interface
+from support.conformance.scored_batch import batch, open_interface  # noqa: F401 - a fixture
 
 needs_sandbox = pytest.mark.skipif(not shutil.which("bwrap"), reason="needs bubblewrap")
 
@@ -295,17 +295,17 @@ def test_carried_code_is_compared_through_any_node(run, shared_deployment, entra
 
 
 def test_http_judges_again_and_runs_no_task_without_a_secret(run, shared_deployment):
-    with closing(open_interface("http", "plain", shared_deployment("node").home)) as batch:
+    with closing(open_interface("http", "plain", shared_deployment("node").home)) as http:
         env = {"SEARCH_KEY": "41"}
-        batch.start(["sh", "-c", "echo $SEARCH_KEY"], tasks="tasks.csv", judge=JUDGE[1], env=env)
-        assert batch.wait() == 1
+        http.start(["sh", "-c", "echo $SEARCH_KEY"], tasks="tasks.csv", judge=JUDGE[1], env=env)
+        assert http.wait() == 1
         Path("judge.sh").write_text("grep -qx 41\n")
 
         with pytest.raises(AssertionError, match="SEARCH_KEY"):
-            batch.resume()
-        batch.resume(env=env)
+            http.resume()
+        http.resume(env=env)
 
-        assert batch.wait() == 0
+        assert http.wait() == 0
 
 
 def test_python_asks_for_consent_too(run):
@@ -327,7 +327,7 @@ def test_changed_variable_makes_another_agent(project):
     Path("settings.env").write_text("MODEL=42\nSEARCH_KEY=second\nADDED=1\n")
     assert project.again("resume", "--tasks-max", "2", *settings).code == 0
     for change in ("ADDED=2", "MODEL=", "MODEL=7"):
-        Path("settings.env").write_text(change)
+        Path("settings.env").write_text(f"{change}\nSEARCH_KEY=second\n")
 
         refused = project.again("resume", *settings)
 
@@ -338,15 +338,30 @@ def test_changed_variable_makes_another_agent(project):
     assert project.scores() == ["solved"] * 2 + ["unsolved"] * 2
 
 
-def test_variable_of_a_new_judge_does_not_change_the_agent(project):
+@pytest.mark.parametrize("way", ["confine", "carry"])
+def test_changed_variable_is_noticed_in_a_sandbox_and_a_cluster(batch):  # noqa: F811
+    terms = {"tasks": "tasks.csv", "tasks_max": 1, "judge": "grep -qx a"}
+    batch.start(["sh", "-c", "echo $MODEL"], env={"MODEL": "a"}, **terms)
+    assert batch.wait() == 0
+
+    batch.resume(env={"MODEL": "b"})
+
+    assert (batch.wait(), "since its first verdict (MODEL)" in batch.printed) == (2, True)
+    batch.resume(env={"MODEL": "a"})
+    assert batch.wait() == 0
+
+
+def test_variable_of_a_new_judge_needs_consent_only_when_the_agent_runs(project):
     judge = ("--judge", 'grep -qx "$WANTED"')
     project.start("--env", "WANTED=42", *judge, "--", "echo", "42")
-    assert project.again("resume", "--env", "WANTED=7", *judge).code == 0
+    assert project.again("resume", "--env", "WANTED=7", *judge).code == 1
     assert project.scores() == ["unsolved"] * 4
 
-    retried = project.again("retry")
+    refused = project.again("retry")
 
-    assert (retried.code, "versions" in retried.err) == (0, False), retried.err
+    assert (refused.code, "since its first verdict (WANTED)" in refused.err) == (2, True)
+    assert "with another WANTED" in project.again("retry", "--allow-new-agent").err
+    assert project.again("retry").code == 1
 
 
 @pytest.mark.parametrize("source", [("--env-file", "tools.env"), ("--env", "SEARCH_KEY"), ()])

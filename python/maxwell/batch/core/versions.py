@@ -83,6 +83,7 @@ class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         work: files that look like code, but that its jobs have turned out to write.
         rewritten: the judge's files that changed before its first verdict, and so may be work.
+        changed_env: the variables that a run which only judged has changed for the agent too.
     """
 
     agent: Code
@@ -90,6 +91,7 @@ class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
     versions: BatchCode = BatchCode()
     work: frozenset[str] = frozenset()
     rewritten: frozenset[str] = frozenset()
+    changed_env: tuple[str, ...] = ()
 
     @classmethod
     def first(cls, found: FoundCode, scored_before: int = 0) -> TrackedCode:
@@ -99,9 +101,7 @@ class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
         versions = BatchCode(agents=agents, judges=judges)
         return cls(agent=found.agent, judge=found.judge, versions=versions)
 
-    def with_agent(
-        self, agent: Code, variables: tuple[str, ...], scored_before: int, *, has_answers: bool
-    ) -> TrackedCode:
+    def with_agent(self, agent: Code, *, scored_before: int, has_answers: bool) -> TrackedCode:
         """Adopts another agent. Unless the last one `has_answers`, it leaves no trace."""
         earlier = self.versions.agents
         version = replace(agent.version(), scored_before=scored_before)
@@ -109,12 +109,12 @@ class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
             last = max(n for n, one in enumerate(earlier) if not one.is_unplanned)
             version = replace(version, scored_before=earlier[last].scored_before)
             earlier = earlier[:last]
-        elif variables:
-            version = replace(version, changed_env=variables)
+        elif self.changed_env:
+            version = replace(version, changed_env=self.changed_env)
         elif earlier[-1].is_unplanned and earlier[-1].sha256 == version.sha256:
             return replace(self, agent=agent)  # The edit is listed already.
         versions = replace(self.versions, agents=(*earlier, version))
-        return replace(self, agent=agent, versions=versions)
+        return replace(self, agent=agent, versions=versions, changed_env=())
 
     def with_unplanned_agent(self, agent: Code, scored_before: int) -> TrackedCode:
         """Shows an edit that running attempts may have seen. No further attempt may use it."""

@@ -378,7 +378,13 @@ class ClusterHandlers(LocalHandlers):
     ) -> None:
         super().__init__(engine, history, logs, uploads, member)
         self.router: Final = SubmissionRouter(
-            member, uploads, self._locator, self.submit_local, engine=engine, killer=self.killer
+            member,
+            uploads,
+            self._locator,
+            self.submit_local,
+            changed_env=self._changed_env,
+            engine=engine,
+            killer=self.killer,
         )
         self.funding: Final = JobFunding(member, engine)
         self._results = ResultReader(member, self._locator)

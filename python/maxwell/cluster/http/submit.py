@@ -154,6 +154,7 @@ class SubmissionRouter:
 
     Args:
         submit_local: submits to the local engine with warnings, and returns the process names.
+        changed_env: returns that field of a retry's `Submit`.
         engine: stores portable batches.
         killer: kills the jobs of a killed batch.
     """
@@ -165,6 +166,7 @@ class SubmissionRouter:
         locator: JobLocator,
         submit_local: Callable[[api.Submission, tuple[str, ...]], Awaitable[list[str]]],
         *,
+        changed_env: Callable[[api.Submission], Awaitable[tuple[str, ...]]],
         engine: EngineClient,
         killer: JobKiller,
     ) -> None:
@@ -175,6 +177,7 @@ class SubmissionRouter:
         self._lister = ProcessLister(member, engine, locator)
         self._names = NameGenerator()
         self._submit_to_engine = submit_local
+        self._changed_env = changed_env
         self._registration = JobRegistration(member, self._is_live)
         self.batches: Final = BatchSubmitter(member, engine, self._registration, locator, killer)
 
@@ -512,9 +515,12 @@ class SubmissionRouter:
                     if batch_template is None:
                         return await self._submit_local(named, warnings)
                     request = await to_submit_request(named, self._uploads)
-                    warnings = request.warnings + batch_template.warnings
                     request = replace(
-                        request, warnings=warnings, retry_submission=kept, found_code=code
+                        request,
+                        warnings=request.warnings + batch_template.warnings,
+                        retry_submission=kept,
+                        found_code=code,
+                        changed_env=await self._changed_env(named),
                     )
                     names = await self.batches.submit(request, batch_template)
                     await pinned.wait_superseded(names)

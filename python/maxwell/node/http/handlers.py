@@ -13,6 +13,7 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 
 from maxwell.batch.submission import with_total
+from maxwell.batch.withheld_variables import changed_variables
 from maxwell.config.batches import member_name, split_member_name
 from maxwell.config.job_names import qualified_name, unqualified_name
 from maxwell.config.umask import umask_hint
@@ -132,6 +133,7 @@ class Handlers:
             await self._copy_operator_files(submission)
             operation = restrict_tenant(await read_submission(submission, uploads))
             operation = as_sandbox(operation, submission)
+            operation = replace(operation, changed_env=await self._changed_env(submission))
             if operation.task_rows and REQUEST_GRANT.get():
                 self._check_task_space(operation.task_rows.size_bytes)
             if "funds" not in (submission.process or {}):
@@ -284,6 +286,15 @@ class Handlers:
         kept = await self._engine.request(wanted, RetrySubmission)
         text = with_total(kept.text, kept.total_microusd)
         return msgspec.json.decode(text, type=api.Submission)
+
+    async def _changed_env(self, retry: api.Submission) -> tuple[str, ...]:
+        """Returns `Submit.changed_env`. The engine cannot compare an encrypted submission."""
+        process = retry.process or {}
+        if retry.is_retry and process.get("judge"):
+            with suppress(MaxwellError):  # The engine says why the batch cannot continue.
+                wanted = GetRetrySubmission(str(process["name"]), is_resume=True)
+                return changed_variables(await self._kept_submission(wanted), retry)
+        return ()
 
     async def retry_submission(self, request: Request) -> Response:
         is_resume = _query(request, "retry_submission").flag("resume")

@@ -173,7 +173,6 @@ async def read_submission(body: Submission, uploads: UploadStore) -> Submit:
         is_resume=body.is_resume,
         has_new_judge=body.has_new_judge,
         allows_new_agent=body.allows_new_agent,
-        changed_env=tuple(body.changed_env),
         missing_env=missing_variables(body),
         task_ids=tuple(body.task_ids),
         retry_submission=retry_submission(body, tasks),

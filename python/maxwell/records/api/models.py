@@ -175,8 +175,6 @@ class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     A pilot then keeps its size by default."""
     allows_new_agent: bool = False
     """With `is_retry`, whether the agent may have changed since its first verdict."""
-    changed_env: list[str] = []
-    """With `is_retry`, the kept variables that have another value now, and so change the agent."""
     task_ids: list[str] = []
     """The only tasks that a retry runs, from the first step: IDs, job names or indexes."""
     withheld_env: list[str] = []
