@@ -1,6 +1,7 @@
 """Reads a call's limits for the `gates`, joins the queues that they ask for, and reserves funds.
 
-The gates are pure, so they `Ask` for each fact that they lack, and `_answer` supplies it.
+The gates are pure, so they `Ask` for each fact that they lack, and `_answer` supplies it. If a
+job's limit leaves 5 USD and its batch's total 2 USD, its `own` funds are 5, and 2 are `free`.
 
 Terms:
     offer   one request for a call's funds, from `least` to `most`. An optional one asks for more
@@ -202,7 +203,11 @@ class CallFunding:
     def _pools(
         self, budget: BudgetCalls, funds: FundsSnapshot, *, has_siblings: bool
     ) -> tuple[list[Pool], Funds]:
-        """Returns the funds that a call shares, and what its job's own limits allow a lone call."""
+        """Returns the funds that a call shares, and what its job's own limits allow a lone call.
+
+        A share is a pool if it has several jobs or calls. The job's own funds are one if the call
+        `has_siblings`, which are other calls of its job.
+        """
         alone = list(funds.own)  # Like all `Funds`, these two have energy and then dollars.
         unshared = list(funds.own if self.approvals else funds.free)
         pools: list[Pool] = []

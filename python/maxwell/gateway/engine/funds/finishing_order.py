@@ -65,7 +65,12 @@ class _Conversation:
 
 
 class FinishingOrder:
-    """The conversations of one budget. Each `on_call` must be followed by an `on_call_ended`."""
+    """The conversations of one budget.
+
+    A call goes through `on_call`, `admits`, any `on_reply`, and always `on_call_ended`. Unless it
+    `_is_exempt`, it must outrank the held ones and fit, or else `hold` until `release` yields it.
+    If others claim 70 of 100, a conversation that needs 25 fits if its `least` is at most 5.
+    """
 
     def __init__(self, clock: Callable[[], int]) -> None:
         self._clock = clock
@@ -268,6 +273,7 @@ class FinishingOrder:
         return self._forecast.rest(one.steps, one.spent, one.last_cost)
 
     def _rank(self, one: _Conversation) -> tuple[int, int]:
+        """Sorts by most steps and then by number. Runaways come last, the shortest first."""
         return one.steps if self._is_runaway(one) else -one.steps, one.number
 
     def _first(self) -> _Conversation | None:

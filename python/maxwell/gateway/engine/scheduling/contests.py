@@ -48,6 +48,8 @@ class BatchRater(Protocol):
 
 
 class _Contest(NamedTuple):
+    """A limit that batches compete for. Those *rivals* with the full weight are its *leaders*."""
+
     queue: CallQueue
     """That of the provider's limit or of the power cap, whichever binds."""
     pool: str  # Only the batches of one pool are weighed against each other.
@@ -196,7 +198,9 @@ class BatchContests:
         """Lowers `_jobs_max`. The batches that were `limited` before grow only gradually.
 
         Each job is taken to add one waiting call, so `spare` is the number of calls that a batch
-        lacks, or negative if it has too many. The full weight is `PPM`.
+        lacks, or negative if it has too many. The full weight is `PPM`. If the leader has 8 waiting
+        calls, a batch with a quarter of its weight may have 2. If that batch has 5, and 20 running
+        jobs, `spare` is -3 and its maximum is 17 jobs.
         """
         leading = [waiting.calls[name] for name, ppm in weights_ppm.items() if ppm == PPM]
         most, fewest = max(leading), min(leading)

@@ -139,6 +139,10 @@ class ReportedLimit:
     The bucket fills from empty in `_window_ns`. Its level is stored as `_empty_at_ns`, the time
     since which it would have been filling, so taking units moves that time forward. After a refusal
     that it did not predict, it is careful for a while: it keeps a margin, or spaces calls evenly.
+
+    With 200 left of 600 a minute, `_empty_at_ns` was 20 s ago. After `take` has counted a call of
+    50, it was 15 s ago, so a call of 300 must wait 15 s. The first call's `Mark` predicts 150. If
+    its headers report 120, `observe` takes up to 30 more, depending on the refill since.
     """
 
     def __init__(self, count: Count, now_ns: int) -> None:

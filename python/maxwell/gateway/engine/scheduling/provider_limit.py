@@ -76,7 +76,12 @@ class Sent:
 
 
 class ProviderLimit:
-    """The limits that the operator states, that headers report and that refusals reveal."""
+    """The limits that the operator states, that headers report and that refusals reveal.
+
+    A call waits while it has a `shortage`, and then goes through `on_sent`, `on_answer` and
+    `on_ended`. The shortage is the first that applies of a refusal's pause, an outage, a stated
+    limit, the server's slots, a reported limit and a learned one.
+    """
 
     def __init__(self) -> None:
         self.slots: Final = Slots()

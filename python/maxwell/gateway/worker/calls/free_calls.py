@@ -1,4 +1,10 @@
-"""Forwards requests that the gateway does not price: free ones, and uncounted ones."""
+"""Forwards requests that the gateway does not price: free ones, and uncounted ones.
+
+A *free* endpoint needs no reservation. One that is neither free nor billed `is_other`. Its cost is
+unknown, so `uncounted_requests` decides who may use it, and lists the request as *uncounted*.
+Adding items to a stored conversation is free, but a later call that names the conversation pays for
+them as input. Their size in tokens is therefore tracked, for `CallBounds`.
+"""
 
 from __future__ import annotations
 

@@ -56,6 +56,8 @@ _HIGHEST: Final = re.compile(
 class OutgoingBody:
     """The request body to forward. Providers do not bill rejected requests, so retries are free.
 
+    An attempt calls `encode` before each send, and sends again while `adjust` returns True.
+
     Args:
         rationed_max: the highest output maximum to add, if calls are waiting for tokens.
         may_ration: whether the call may go out as a trial to share a rate limit.
@@ -236,7 +238,12 @@ class OutgoingBody:
         return False
 
     def _fit_token_limit(self, error: TokenLimitError | None) -> bool:
-        """Lowers a maximum that the gateway added, if that is why a rate limit refused the call."""
+        """Lowers a maximum that the gateway added, if that is why a rate limit refused the call.
+
+        The `room` is the whole rate limit if the call can never fit, and otherwise what remains,
+        for a trial. The new maximum must fit beside the input, and takes at most half: with 2,000
+        tokens of input and a limit of 30,000, a maximum of 32,000 becomes 15,000.
+        """
         is_added = self._request.output_tokens is None and self._has_maximum
         if error is None or self.limit is None or not is_added:
             return False

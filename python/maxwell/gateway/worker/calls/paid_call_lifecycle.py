@@ -11,7 +11,9 @@ by the first of these that applies: its reported usage, no charge if the provide
 an estimate if the provider has stopped, and otherwise its worst case.
 
 The path is `run`, `_run_attempts`, `_attempt`, `_forward`, and then `_stream` or `_respond`.
-Several `_settle_…` methods may be tried in turn, until one has set `_is_settled`.
+`_settle_ended`, `_settle_broken` and `_settle_cancelled` choose a charge by how the response
+stopped. The other `_settle_…` methods each make one kind of charge. Several may be tried in turn,
+until one has set `_is_settled`. A `finally` in `_stream` or `_attempt` is the last resort.
 """
 
 from __future__ import annotations
@@ -348,6 +350,7 @@ class PaidCall:
         return f"connection to {address} was interrupted: {str(error) or type(error).__name__}"
 
     async def _forward(self) -> ClientResponse:
+        """Sends the request, and again under the same reservation if `adjust` revises it."""
         while True:
             self._is_sent = False
             data = await self._body.encode()

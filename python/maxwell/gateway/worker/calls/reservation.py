@@ -130,6 +130,10 @@ def _all_funds(granted: Granted, conversation: ConversationCall | None) -> Amoun
 class Reserver:
     """Reserves funds for one model call, retrying with tighter cost estimates if denied.
 
+    Each of `_first_offers` and then `_later_offers` is `_priced`, kept `_within` its conversation's
+    limit, and sent to the engine. The first grant is `_fitted`: if the input costs 0.01 USD and
+    100,000 output tokens 1 USD, a grant of 0.21 USD gives a `limit` of 20,000.
+
     Args:
         is_limited: whether the call's budget has a limit. If not, no maximum is added anyway.
     """

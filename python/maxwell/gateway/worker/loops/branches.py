@@ -176,7 +176,12 @@ class Branch:
 
 
 class Branches:
-    """A job's branches, indexed by hashes that their next requests will also yield."""
+    """A job's branches, indexed by hashes that their next requests will also yield.
+
+    A request tries `find_retried`, and then `find_continued`, which looks for a branch whose latest
+    `place` is the request's `previous`. `on_sent`, and later `on_answered` or `on_failed`, each
+    replace that branch's keys.
+    """
 
     def __init__(self) -> None:
         self._recent = Recent[Branch, Branch]()
@@ -249,7 +254,8 @@ class Branches:
 def _place_keys(place: Place, name: str) -> list[int]:
     """Returns the keys of an answered request, the strictest first.
 
-    Some agents shorten earlier results. Compaction and sliding windows instead move a step.
+    The second omits the result, because some agents shorten earlier results. The third omits the
+    opening and the position, because compaction and sliding windows move a step.
     """
     return [hash((name, place)), hash((name, place[:3])), hash((name, place[2:]))]
 

@@ -40,8 +40,9 @@ class Conversations:
         inherited_microusd: by named conversation, what an earlier process has spent in it, without
             the replies that this one has reused. Those count only once.
         waiters: by conversation, the calls that wait for those.
-        searches: by first message, the latest `ConversationState.searches`. A request that
-            continues from an earlier reply than the latest starts a conversation without its own.
+        searches: by first message, the latest `ConversationState.searches`, which is the maximum
+            of web searches as `(requested, sent)`. A request that continues from an earlier reply
+            than the latest starts a conversation without its own, and so uses this one.
     """
 
     def __init__(self, clock: Callable[[], int] = time.monotonic_ns) -> None:
@@ -109,7 +110,12 @@ class Conversations:
 
 
 class ConversationCall:
-    """One call of a conversation."""
+    """One call of a conversation.
+
+    Under a limit, each attempt first sets funds aside with `hold`. If the limit is soft, `expect`
+    then replaces that amount with the expected cost. `settle` releases it and adds the actual cost.
+    `close` comes last, and marks the request as failed unless it was answered.
+    """
 
     def __init__(self, job: Conversations, branch: Branch, step: Step | None) -> None:
         self.state: Final = branch.conversation

@@ -3,6 +3,9 @@
 Both are reduced to a `Shape`: the gateway's changes are undone, labels and cache markers dropped,
 directories replaced by the present ones, and volatile text masked. Equal shapes match, but the
 reply is not reused if it quotes a masked word that has since changed.
+
+For example, the tool outputs `5 passed in 0.31s` and `5 passed in 0.29s` have the same shape. The
+`Shaper` of the recording then gives the `adapted_reply`, which is None if the reply says `0.31s`.
 """
 
 from __future__ import annotations
