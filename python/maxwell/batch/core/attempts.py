@@ -5,6 +5,10 @@ result's `judged_next`, and the task's next job runs only the judge. If a provid
 denied the command a fair chance, the work has a *hindrance*, which replaces any rejection. A
 rejection after a crash is *withheld* until the program proves to work. A new judge *withdraws* the
 earlier verdict into `replaced`, and work that no judge will see is *abandoned*.
+
+For example, if a job is cut short in its judge, `after_job` adds an interrupted attempt that awaits
+a verdict. The next job adds no attempt, and `_judged_again` gives that one its verdict. For a new
+judge, it is `withdrawn` and waits again. If its work is gone by then, it is `given_up`.
 """
 
 from __future__ import annotations

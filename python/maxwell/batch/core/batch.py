@@ -55,6 +55,10 @@ def _with_limit_verdict(result: TaskResult) -> TaskResult:
 class Batch:
     """Applies a batch's rules to its state, which the driver stores after each change.
 
+    While `has_next` and `total_has_room`, the driver calls `start_attempt`. It reports each process
+    of that job with `add_process`, and the job's end with `end_attempt`. A job that never runs may
+    instead end with `skip_if_stopped`, `put_back` or `give_up_judging`. `close` comes last.
+
     Attributes:
         template: its settings and its total.
         cursor: its progress.
@@ -264,7 +268,7 @@ class Batch:
             blames_node: whether its node may have made it fail, so that the failure says nothing
                 about the task or the batch.
         """
-        judged = self.result(index).judged_next
+        judged = self.result(index).judged_next  # None unless the job ran only the judge.
         result = self.record_attempt(
             index, exited, problem, blames_node=blames_node, is_evidence=not blames_node
         )

@@ -4,6 +4,10 @@ A *run* lasts from a submission, `resume` or `retry` until the batch ends. It st
 the order of their *turns*, and a *pilot* stops after `tasks_max` of them. A task up to `last_index`
 is `active`, or counts as `succeeded`, `failed`, `requeued` or `omitted`. Later ones are queued
 implicitly. A `cancellation` covers all queued tasks without changing their results; see `current`.
+
+`start` makes a task active, and `finish` counts it by its outcome. Suppose that a pilot of 20 out
+of 100 tasks has reached `last_index` 10, and one of those waits for a repeat. Then `index_max` is
+20, and 80 tasks are `omitted`, 1 is `requeued`, 10 are `untouched` and 11 are `unstarted`.
 """
 
 from __future__ import annotations

@@ -168,7 +168,9 @@ def _without_crashed_answer(result: TaskResult) -> TaskResult:
 class NextRun:
     """The planned continuation of a batch, which changes nothing until `start`.
 
-    It leaves out the tasks that may still be running on a node that is down.
+    The constructor plans each task with `_next_result`. Without `--escalate`, `resume` queues an
+    interrupted task, `retry` also an unsolved one, and either with a changed judge also a solved
+    one, to judge it again. Tasks that may still be running on a node that is down are left out.
 
     Args:
         config: the batch's new settings, whose `count` includes any added rows.

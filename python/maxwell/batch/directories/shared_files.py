@@ -2,6 +2,12 @@
 
 The checks read only the text and the code of the command and the judge. `Ownership` has the paths
 that these name, and a path's `shape` has `*` for each part that is unknown or depends on the task.
+
+Unless attempts have their own directories, these are refused if jobs write what the judge reads:
+    check_unshared          `out/{id}.txt` with `--vary model`, as all models have the same ID
+    check_not_overwritten   `answer.txt`, if tasks run at once
+    check_work_is_kept      `answer.txt`, if a new judge is to judge the attempts again
+    check_no_earlier_work   `out/{id}.txt`, if an earlier batch has left such files
 """
 
 from __future__ import annotations

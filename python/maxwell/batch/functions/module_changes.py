@@ -6,6 +6,10 @@ module creates, and the variables which it reads, are still the job's own.
 A `State` describes a value and its parts, in a `fresh` import or in the `current` process. A `Path`
 leads to a value in steps of `(how, key)`: first its `module`, and then a `variable`, an `item`, an
 `attribute`, or an attribute that is `fixed` and cannot be assigned.
+
+After `solver.OPTIONS["model"] = "b"`, `_differences` finds the path of module `solver`, variable
+`OPTIONS` and item `model`, and `_add` records a `Change` that sets only that item. Had the script
+reordered the dict's keys, the change would `fill` the whole dict.
 """
 
 from __future__ import annotations

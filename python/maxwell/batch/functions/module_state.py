@@ -58,7 +58,11 @@ _ADDRESS: Final = re.compile(r"0x[0-9a-f]{6,}|\d{9,}")
 
 
 class State(NamedTuple):
-    """A value's description, and those of its parts."""
+    """A value's description, and those of its parts.
+
+    `{"n": 1}` has the `kind` `builtins.dict`, and one part under `("item", "n")`, whose `text` is
+    `0x1`. A value with no text, parts or `first_path` is compared only by its kind.
+    """
 
     kind: str
     text: str = ""

@@ -4,7 +4,9 @@ It masks the private terms. Unless the user includes the judge, it withholds the
 also the digests and groups from which a reader could infer them.
 
 `Publication` first settles what is private, and each public method then converts one kind of
-record. Where a run has no record of what is private, it errs towards hiding.
+record. Where a run has no record of what is private, it errs towards hiding. For example, if it has
+a judge and the columns `id`, `question` and `answer`, but nothing says which are judge-only, only
+`id` is published by default.
 """
 
 from __future__ import annotations
@@ -84,14 +86,14 @@ class Publication:
         progress, entries = status.batch or None, history_entries(history)
         # Recorded terms have a salt. Without them, a history or a copy without the judge settles
         # which columns are judge-only. If secrets went unrecorded, any likely one is masked.
-        is_recorded = bool(terms.salt or entries or (earlier and earlier.has_judge))
+        knows_columns = bool(terms.salt or entries or (earlier and earlier.has_judge))
         has_old_list = bool(progress and progress.columns and not progress.has_exact_values)
         lacks_secrets = earlier is None and (has_old_list or not terms.salt)
         terms = _with_history(with_variables(terms, os.environ), entries, progress)
         self.judge_only: Final = terms.judge_only
         self._has_judge = bool(progress and progress.has_judge) or any(e.judge for e in entries)
-        hidden = self.judge_only if is_recorded or not self._has_judge else _unsure(progress)
-        self._columns = [
+        hidden = self.judge_only if knows_columns or not self._has_judge else _unsure(progress)
+        self._columns = [  # Those to publish.
             column
             for column in (progress.columns if progress else ())
             if with_judge or column not in hidden
@@ -107,11 +109,11 @@ class Publication:
             for name, values in (progress.vary if progress else {}).items()
         }
         earlier = earlier or Withheld()
-        columns = [
+        withheld_columns = [
             name for name in (progress.columns if progress else ()) if name not in self._columns
         ]
         self.withheld: Final = Withheld(
-            columns=(*earlier.columns, *columns),
+            columns=(*earlier.columns, *withheld_columns),
             has_judge=earlier.has_judge or (self._has_judge and not with_judge),
         )
         self.status: Final = self._status(status)
@@ -167,7 +169,7 @@ class Publication:
         )
 
     def converted[T](self, value: T, kind: type[T]) -> T:
-        """Publishes one of Maxwell's records."""
+        """Applies `record` to a typed value, by way of its JSON."""
         record = msgspec.json.decode(msgspec.json.encode(value))
         published = self.record(record)
         return value if published == record else msgspec.convert(published, kind, str_keys=True)

@@ -75,7 +75,12 @@ _PLOT_IMPORT_DELAY_S: Final = 1.0
 
 
 class BatchRun:
-    """The run directory of a batch, or of one job with sandboxes. Pass `file` for a new run."""
+    """The run directory of a batch, or of one job with sandboxes. Pass `file` for a new run.
+
+    `running` calls `_lock`, `_reopen` unless the run is new, `_begin` and `_serving`, and then
+    `_recover` if the last node's results were never exported. On leaving, `_serving` calls
+    `_settle` if its node has crashed, and `_save` unless the batch or a reply is still under way.
+    """
 
     def __init__(
         self,
