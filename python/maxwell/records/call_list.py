@@ -139,6 +139,10 @@ class CallMerger:
     A job and each of its sandboxes number their calls separately. The boot after a crash logs steps
     of the calls that the crash has interrupted; those have no `start_id`. It repeats a reservation
     if other processes may write to the same log before the settlement is known.
+
+    For example, call 7 is reserved, and waits in `_unfinished`. Normally its settlement is listed
+    instead. If the job restarts first, the reservation is listed as failed. If a boot repeats it
+    first, it moves to `_awaited`, where its start time tells it from the next process's call 7.
     """
 
     def __init__(self) -> None:

@@ -91,6 +91,10 @@ def for_pick(result: TaskResult) -> TaskResult:
     An exit with "not scored" after a model's reply uses up the try, so a verdict on an automatic
     repeat leaves the row unsolved. If the row was still without an answer when the user continued
     it, it gets a new try, because the variant may have been repaired.
+
+    Suppose that attempt 1 has declined a score and attempt 2 is solved. With `first_extra` 0, the
+    second was an automatic repeat, so the first becomes the unsolved try. With `first_extra` 2, the
+    user asked for it, so the first becomes a mere interruption and the row is solved.
     """
     if not any(attempt.is_discarded for attempt in result.history):
         return result

@@ -5,6 +5,10 @@ A proof has *messages*, which `circuit_size` counts, and opens two commitments: 
 `code_length`, of which an opening sends row combinations and `queries` random columns. A hiding
 proof adds random *pads* to messages, *mask* rows to the witness and *blinding* values to rows.
 
+`proof_bytes` counts with `circuit_size`, and `_total_bytes` then chooses the layouts. Without
+hiding and at 100 bits, 2^20 cells form 128 rows of 8,192, each encoded to 32,768. Their opening
+sends 8,192 field elements, and 151 columns of 128 words with their Merkle paths.
+
 The constants are fixed by the proof format. The layouts follow `params.rs` and `hiding.rs` in the
 proofs crate, and the counts follow `transformer/constraints` and `circuit/lookups.rs` there.
 """
@@ -125,7 +129,7 @@ def _lookups(
         add(hidden * model.gated, 16, layer.up_shift)
         tables[_Table(1 << 14, 3)] += scores  # Softmax's exponential.
         tables[_Table(1 << 16, 2, layer.activation_log_step)] += hidden  # The activation.
-    for bits, count in widths.items():
+    for bits, count in widths.items():  # 26 bits take a lookup in 2^16 rows, and one in 2^10.
         for low in range(0, bits, _LIMB_BITS):
             tables[_Table(1 << min(bits - low, _LIMB_BITS))] += count
     return tables
@@ -166,7 +170,7 @@ def _total_bytes(header: Header, circuit: CircuitSize, *, weight_commitments: in
     messages = circuit.messages + _OPENING_MESSAGES
     size = _FRAMING_BYTES + len(header.architecture_json) + 8 * degree * messages
     weights = _public_matrix(_weight_cells(header.architecture_json), security)
-    if header.openings:
+    if header.openings:  # The proof is hiding.
         weights = _blinded(weights, security, header.openings)
         pads = degree * (messages + circuit.products + 3 + (1 << circuit.products.bit_length()))
         # The path from a mask to its leaf makes the witness tree as deep as the weights' tree.

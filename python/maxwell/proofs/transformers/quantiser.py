@@ -5,6 +5,10 @@ length, so Cauchy–Schwarz bounds each dense layer for every input, and the ste
 weights alone. Norm gains and channel steps are folded into the weights of the next dense layer.
 A layer's integer sums are divided by 2^*shift*. The *stream* is the residual that layers add to.
 
+`_fold` bounds a layer's outputs and chooses their steps, and `_write_projection` then writes it. An
+output of at most 8 gets a step of about 2^-12, to fit 16 bits. With a shift of 16, a folded weight
+of 2^-20 is stored as 2^-20 * 2^16 / 2^-12 = 256.
+
 All arithmetic follows the rules of `reproducible_math`, because the result determines the digest.
 """
 
