@@ -269,9 +269,9 @@ class Daemon:
                 services.batches.control.cancel(template.config.name, cancellation)
             configs = (row.config for row in startup.recovered.waiting.values())
             services.leftovers.withhold(configs, services.batches.queries.is_active)
-        services.recovery.resume(startup.recovered.waiting, startup.recovered.previous_pids)
-        startup.power_failures.begin()
         lifecycle = NodeLifecycle(engine, journal, api_process.channel, services)
+        lifecycle.resume(startup.recovered)
+        startup.power_failures.begin()
         return DaemonLoop(engine, services, lifecycle, api_process, startup)
 
     def _fleet(self, base: Path) -> FleetConfig:

@@ -56,7 +56,8 @@ class ModelKeys:
     ) -> None:
         driver = engine.drivers[KeyDriver.name]
         assert isinstance(driver, KeyDriver)
-        self._engine, self._driver, self._grants, self._ledgers = engine, driver, grants, ledgers
+        self.driver: Final = driver
+        self._engine, self._grants, self._ledgers = engine, grants, ledgers
         self._exited, self._call_logs = exited, call_logs
         self._is_active, self._publish = is_active, publish
         self.conversations: Final = conversations
@@ -74,38 +75,20 @@ class ModelKeys:
             entry = self._open(config)
         if entry.calls is None:
             why = entry.exit_status.reason if entry.exit_status else "; ".join(entry.warnings)
-            self._driver.stop(entry, IDLE)
+            self.driver.stop(entry, IDLE)
             raise NodeError(f"the node's gateway is unavailable: {why}")
-        if entry in self._driver.retiring:
+        if entry in self.driver.retiring:
             raise NodeError("the key's grant is moving to another node", code="MX2030")
         if entry.is_stopping:
             raise NodeError("the key was stopped, and its last calls are being billed")
-        self._driver.used_ns[entry] = self._engine.clock.elapsed_ns
+        self.driver.used_ns[entry] = self._engine.clock.elapsed_ns
         return KeyAccess(name, entry.calls.gateway.port, entry.calls.gateway.key)
-
-    @property
-    def is_delivering(self) -> bool:
-        """Whether a shutdown keeps keys open until their clients have their replies."""
-        return self._driver.is_delivering
-
-    def await_forwarded_calls(self) -> None:
-        """Has a shutdown also wait for the replies that come from other nodes."""
-        if self.has_forwarded_calls:
-            self._driver.await_forwarded_calls()
-
-    def set_open_replies(self, gateway_keys: frozenset[str]) -> None:
-        """Handles `SetOpenReplies`."""
-        self._driver.open_replies = gateway_keys
-
-    def end_deliveries(self) -> None:
-        """Ends the keys that a shutdown has kept open."""
-        self._driver.end_deliveries()
 
     def _config_of(self, request: UseKey) -> ProcessConfig:
         terms = request.terms
         grant = self._grants.authorize_key(terms.grant)
-        self._driver.providers = self._driver.providers or provider_environment()
-        if not self._driver.providers:
+        self.driver.providers = self.driver.providers or provider_environment()
+        if not self.driver.providers:
             raise ConfigError(
                 "the node has no provider's key",
                 code="MX1050",
@@ -144,7 +127,7 @@ class ModelKeys:
         return entry
 
     def _make_room(self, grant: str) -> None:
-        used_ns, table = self._driver.used_ns, self._engine.processes
+        used_ns, table = self.driver.used_ns, self._engine.processes
         keys = [entry for entry in used_ns if grant_of(entry.config.account) == grant]
         if len(keys) < OPEN_KEYS_MAX and len(table.current) < table.capacity:
             return
@@ -152,4 +135,4 @@ class ModelKeys:
         idle = [entry for entry in keys if used_ns[entry] < before_ns and not is_busy(entry)]
         if not idle:
             raise NodeError(f"too many keys are in use (maximum {OPEN_KEYS_MAX} for a grant)")
-        self._driver.stop(min(idle, key=used_ns.__getitem__), IDLE)
+        self.driver.stop(min(idle, key=used_ns.__getitem__), IDLE)

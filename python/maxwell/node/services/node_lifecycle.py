@@ -1,4 +1,4 @@
-"""Calls a node's services in order: at each step, at the end of each epoch and at shutdown."""
+"""Calls a node's services in order: at boot, at each step, after each epoch and at shutdown."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from maxwell.market.grants.token import PREFIX
 from maxwell.node.rpc import ledger_messages, messages
+from maxwell.node.services.accounts import start_minting
 from maxwell.node.services.request_dispatcher import RequestDispatcher
 from maxwell.records.exit_status import NODE_SHUTDOWN
 
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
     from maxwell.node.rpc.channel import RpcChannel
     from maxwell.node.services.log_router import DaemonJournal
     from maxwell.node.services.node_services import NodeServices
+    from maxwell.node.storage.recovery import RecoveryResult
 
 
 class NodeLifecycle:
@@ -31,6 +33,22 @@ class NodeLifecycle:
         self._channel = channel
         self._services = services
         self._dispatcher = RequestDispatcher(engine, services)
+
+    def resume(self, recovered: RecoveryResult) -> None:
+        """Continues the jobs and batches that the previous boot left unfinished."""
+        services, waiting = self._services, recovered.waiting
+        start_minting(self._engine)
+        configs = [row.config for row in (*waiting.values(), *services.batches.queries.templates)]
+        services.resources.restore_models(configs)
+        services.sponsors.restore(configs, recovered.previous_pids)
+        resumed = {row.config.name for row in waiting.values()}
+        lost = {
+            name: services.exited.recent[number].process
+            for name, number in services.exited.recent_names.items()
+            if number in recovered.previous_pids or name not in resumed
+        }
+        services.batches.exits.recover(resumed, lost)
+        services.submissions.resume(waiting, recovered.previous_pids)
 
     def poll(self) -> None:
         """Handles pending requests and compile results, and publishes process events."""
@@ -84,7 +102,7 @@ class NodeLifecycle:
         self._services.call_reports.on_api_restart()
         self._services.sampler.has_subscribers = False
         self._services.events.has_subscribers = False
-        self._services.keys.end_deliveries()
+        self._services.keys.driver.end_deliveries()
 
     def drain(self) -> None:
         """Rejects new work, asks commands to shut down gracefully, and writes VMs to disk."""
@@ -95,8 +113,10 @@ class NodeLifecycle:
             if not is_preserved and entry.capabilities.graceful_stop and entry.placed:
                 self._engine.placement.kill(entry.name, NODE_SHUTDOWN)
         self._engine.placement.apply_kills()
-        self._services.keys.await_forwarded_calls()
-        if self._services.keys.is_delivering:
+        keys = self._services.keys
+        if keys.has_forwarded_calls:  # Their replies come from other nodes.
+            keys.driver.await_forwarded_calls()
+        if keys.driver.is_delivering:
             self._channel.put(messages.DeliverReplies(), force=True)
 
     def close(self) -> None:

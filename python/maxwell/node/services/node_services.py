@@ -16,7 +16,6 @@ from maxwell.node.services.batches.attempt_logs import find_kept_attempt, find_l
 from maxwell.node.services.batches.group_kill_guard import GroupKillGuard
 from maxwell.node.services.batches.machine_room import MachineReadings, MachineRoom
 from maxwell.node.services.batches.service import BatchServices
-from maxwell.node.services.boot_recovery import BootRecovery
 from maxwell.node.services.cluster_attempts import ClusterAttempts
 from maxwell.node.services.cluster_rewards import ClusterRewardService
 from maxwell.node.services.fleet_resources import FleetResources
@@ -166,14 +165,10 @@ class NodeServices:
             catalog=catalog,
             resources=self.resources,
             checkpoints=state / CHECKPOINTS_DIR,
-            logs=journal.logs,
-            call_logs=journal.calls,
-            transcripts=journal.transcript_logs,
+            journal=journal,
             sandboxes=self.sandboxes,
             keeper=self.keeper,
-            exited_names=self.exited,
-            release_name=self.exited.release_name,
-            record_exit=self.exited.add,
+            exited=self.exited,
             publish=events.publish,
             respond=self.responder.respond,
         )
@@ -256,14 +251,6 @@ class NodeServices:
             rewards=self.rewards,
         )
         self.leftovers: Final = RunLeftovers(engine, self.submissions, kill)
-        self.recovery: Final = BootRecovery(
-            engine,
-            resources=self.resources,
-            sponsors=self.sponsors,
-            exited=self.exited,
-            batches=self.batches,
-            submissions=self.submissions,
-        )
 
         # The node as a whole.
         self.status: Final = NodeStatus(engine, journal, state, self.storage, self.exits)

@@ -151,6 +151,7 @@ class RequestDispatcher:
         return isinstance(operation, _SHUTDOWN_REQUESTS)
 
     def _execute(self, number: int, operation: messages.Operation) -> messages.Result | None:
+        """Returns the response, None if that is deferred, or `Done` if there is no result."""
         services = self._services
         match operation:
             case messages.Submit():
@@ -161,13 +162,10 @@ class RequestDispatcher:
             case messages.ForwardCalls():
                 services.shutdown.require_running()
                 services.keys.has_forwarded_calls = True
-                return messages.Done()
             case messages.SetOpenReplies(gateway_keys=gateway_keys):
-                services.keys.set_open_replies(gateway_keys)
-                return messages.Done()
+                services.keys.driver.open_replies = gateway_keys
             case messages.RepliesDelivered():
-                services.keys.end_deliveries()
-                return messages.Done()
+                services.keys.driver.end_deliveries()
             case batch_messages.SyncBatches():
                 return services.batches.cluster.sync(
                     operation, is_admitting=services.submissions.has_portable_batch
@@ -214,7 +212,6 @@ class RequestDispatcher:
                 return None
             case messages.ResumeVm(name=name, note=note):
                 services.vms.resume(services.queries.require_active(name), note)
-                return messages.Done()
             case messages.Give(name=name, credits=credits, is_account=True):
                 services.accounts.fund(name, credits)
                 return messages.AccountList([services.accounts.record(name)])
@@ -232,18 +229,14 @@ class RequestDispatcher:
                 return messages.ProcessList([process_status(entry)])
             case messages.UseSandbox():
                 services.sandboxes.owners.use(operation)
-                return messages.Done()
             case messages.Rebid():
                 return services.control.rebid(operation)
             case messages.Lease():
                 services.attempts.set_lease(operation)
-                return messages.Done()
             case messages.Renew(name=name, epoch=epoch):
                 services.attempts.renew(name, epoch)
-                return messages.Done()
             case messages.Replicated(pid=pid, version=version):
                 services.attempts.on_replicated(pid, version)
-                return messages.Done()
             case messages.BoundUsage(process=process, prior=prior):
                 return messages.UsageBound(services.checkpoints.before_start(process, prior))
             case messages.ListAccounts():
@@ -280,7 +273,6 @@ class RequestDispatcher:
                 return services.reservations.approve(operation)
             case messages.CallsAnswered(answers):
                 services.call_reports.on_answers(answers, self._engine.clock.elapsed_ns)
-                return messages.Done()
             case messages.SetReserved():
                 return services.attempts.set_reserved(operation)
             case messages.SizeShare(process=process):
@@ -298,7 +290,6 @@ class RequestDispatcher:
                 )
             case messages.HideClusterBatches(on=on):
                 services.hidden.set_hidden(on=on)
-                return messages.Done()
             case messages.GetMetrics():
                 ledger = self._engine.economy.ledger
                 limits = dollar_limits(
@@ -310,16 +301,15 @@ class RequestDispatcher:
                 return services.metrics.snapshot(services.status.record(), limits)
             case messages.SetSubscribed(on=on):
                 services.events.has_subscribers = on
-                return messages.Done()
             case messages.SetSampling(on=on):
                 services.sampler.has_subscribers = on
-                return messages.Done()
             case messages.WriteStdin():
                 return services.control.write_stdin(number, operation)
             case _:
                 if isinstance(operation, ledger_messages.LedgerOperation):
                     return services.ledgers.handle(operation)
                 return services.rewards.handle(operation)
+        return messages.Done()
 
 
 def _is_batch(operation: messages.Operation) -> bool:

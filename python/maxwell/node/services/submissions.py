@@ -53,26 +53,26 @@ from maxwell.records.exit_status import ExitStatus
 from maxwell.records.recordings import REPLAY_STREAM
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from maxwell.batch.core.rerun_plan import NextRun
     from maxwell.config import ProcessConfig
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
-    from maxwell.engine.job_status import ExitedProcess
     from maxwell.node.services.accounts import AccountManager
     from maxwell.node.services.batches.service import BatchServices
     from maxwell.node.services.compile_queue import CompileQueue
     from maxwell.node.services.fleet_resources import FleetResources
     from maxwell.node.services.grants import GrantManager
+    from maxwell.node.services.log_router import DaemonJournal
     from maxwell.node.services.resource_reference_checks import ResourceCatalog
     from maxwell.node.services.reward_funding import SponsorManager
     from maxwell.node.services.sandbox_keeper import SandboxKeeper
     from maxwell.node.services.sandboxes import Sandboxes
+    from maxwell.node.storage.exit_history import ExitHistory
     from maxwell.node.storage.state import PersistentState, ProcessRow
     from maxwell.records.api.models import What
-    from maxwell.records.log_files import LogWriter
 
 IDS_MAX: Final = 10_000
 """Number of idempotency keys to retain."""
@@ -120,14 +120,9 @@ class SubmissionManager:
         catalog: the resources that processes may refer to.
         resources: loads the rewards and models that submissions define.
         checkpoints: the directory of VM checkpoints.
-        logs: the processes' logs.
-        call_logs: the logs of their model calls.
-        transcripts: their requests and replies.
+        journal: has the processes' logs.
         sandboxes: applies the sandboxes' timeouts.
         keeper: gives sandboxes their disks.
-        exited_names: names of exited processes.
-        release_name: stops resolving a name to its exited process.
-        record_exit: adds a process to the exited ones.
     """
 
     def __init__(
@@ -141,14 +136,10 @@ class SubmissionManager:
         catalog: ResourceCatalog,
         resources: FleetResources,
         checkpoints: Path,
-        logs: LogWriter,
-        call_logs: LogWriter,
-        transcripts: LogWriter,
+        journal: DaemonJournal,
         sandboxes: Sandboxes,
         keeper: SandboxKeeper,
-        exited_names: Container[str],
-        release_name: Callable[[str], None],
-        record_exit: Callable[[ExitedProcess], None],
+        exited: ExitHistory,
         publish: Callable[[What, ProcessEntry], None],
         respond: Callable[[int, messages.Result], None],
     ) -> None:
@@ -160,14 +151,10 @@ class SubmissionManager:
         self._catalog = catalog
         self._resources = resources
         self._checkpoints = checkpoints
-        self._logs = logs
-        self._call_logs = call_logs
-        self._transcripts = transcripts
+        self._journal = journal
         self._sandboxes = sandboxes
         self._keeper = keeper
-        self._exited_names = exited_names
-        self._release_name = release_name
-        self._record_exit = record_exit
+        self._exited = exited
         self._publish = publish
         self._respond = respond
         self._pending: dict[int, _PendingSubmission] = {}
@@ -178,7 +165,7 @@ class SubmissionManager:
         ids = sorted(persistent.ids.load().items(), key=lambda item: item[1].number)
         self._ids: OrderedDict[str, list[str]] = OrderedDict((key, row.names) for key, row in ids)
         self._last_id = ids[-1][1].number if ids else 0
-        self._names = NameGenerator(exited_names)
+        self._names = NameGenerator(exited)
         self._recovered: dict[int, ProcessRow] = {}  # Still compiling, by their previous number.
         self._previous_pids: Mapping[int, int] = {}
         engine.listeners.on_bound = self._save
@@ -188,7 +175,12 @@ class SubmissionManager:
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
 
     def resume(self, waiting: Mapping[int, ProcessRow], previous_pids: Mapping[int, int]) -> None:
-        """Resubmits the previous boot's processes; see `BootRecovery.resume`."""
+        """Resubmits the previous boot's processes.
+
+        Args:
+            waiting: the processes to resume, keyed by their process number in the previous boot.
+            previous_pids: maps the number of each process that was running to its old ledger ID.
+        """
         self._recovered, self._previous_pids = dict(waiting), previous_pids
         # Suspended VMs take back their balances before other jobs draw on the same accounts.
         for number, row in sorted(waiting.items(), key=lambda item: not item[1].continuation):
@@ -299,7 +291,7 @@ class SubmissionManager:
 
     def _check_replay(self, process: ProcessConfig) -> None:
         """Rejects `replay` unless a run's client has given this node the replies."""
-        if process.replay and not self._logs.path(0).with_name(REPLAY_STREAM).is_dir():
+        if process.replay and not self._journal.logs.path(0).with_name(REPLAY_STREAM).is_dir():
             raise ConfigError(NEEDS_RUN, code="MX1009", hint=REPLAY_HINT)
 
     def _check_soft_limit(self, process: ProcessConfig, request: messages.Submit) -> None:
@@ -347,9 +339,7 @@ class SubmissionManager:
             name
             for name in candidates(process.name)
             if not any(
-                is_used(form)
-                or form in self._exited_names
-                or form in self._batches.queries.finished
+                is_used(form) or form in self._exited or form in self._batches.queries.finished
                 for form in {name, unqualified_name(name)}
             )
         )
@@ -466,7 +456,7 @@ class SubmissionManager:
                 self._drop_recovered(pending.previous_number, error)
             self._reply(pending, messages.ErrorResult(error.code, error.message, error.hint))
             return
-        self._release_name(pending.request.supersedes)
+        self._exited.release_name(pending.request.supersedes)
         for entry in entries[:1]:
             entry.warnings += pending.request.warnings
             entry.job = replace(entry.job, fleet_warnings=pending.request.fleet_warnings)
@@ -552,9 +542,9 @@ class SubmissionManager:
         row = self._recovered.pop(previous_number)
         if row.continuation is not None:
             apply_continuation(entry, self._checkpoints)
-            for logs in (self._logs, self._call_logs, self._transcripts):
+            for logs in (self._journal.logs, self._journal.calls, self._journal.transcript_logs):
                 logs.continue_log(previous_number, entry.number)
-        restore_totals(entry, self._call_logs)
+        restore_totals(entry, self._journal.calls)
         del self._persistent.processes[previous_number]
         pid = self._previous_pids.get(previous_number)
         if pid is not None:
@@ -571,7 +561,7 @@ class SubmissionManager:
             status = None
             if row.job.judged_exit is not None:  # The batch must keep its command's work.
                 exited = unstarted_judge(previous_number, row, error)
-                self._record_exit(exited)
+                self._exited.add(exited)
                 status = exited.process
             self._batches.exits.on_job_exit(row.config, status)
         else:
@@ -590,7 +580,7 @@ class SubmissionManager:
 
     def _open_input(self, entry: ProcessEntry) -> None:
         assert self._engine.inputs is not None, "the daemon requires stdin forwarding"
-        self._logs.attach(entry.number)
+        self._journal.logs.attach(entry.number)
         try:
             self._engine.inputs.open(entry)
         except OSError as error:
