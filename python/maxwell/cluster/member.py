@@ -49,6 +49,7 @@ from maxwell.cluster.transport.relay import Relay
 from maxwell.cluster.transport.work_queue import WorkQueue
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.gateway.shared.environment import configured_providers
+from maxwell.node.async_tasks import spawn, within
 from maxwell.node.rpc import messages
 from maxwell.node.storage.uploads import CLUSTER_KEY_FILE
 from maxwell.util.ticks import until_tick_s
@@ -225,9 +226,7 @@ class Member:
                 await self.local_jobs.close()
                 for task in workers[1:]:  # `_leave` still needs the first, `store.listen`.
                     task.cancel()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(LEAVE_TIMEOUT_S):
-                        await self._leave()
+                await within(LEAVE_TIMEOUT_S, self._leave())
             finally:  # A failed worker must also end the others, so that the process restarts.
                 reporting.cancel()
                 for task in self._store_tasks:
@@ -412,14 +411,9 @@ class Member:
             case actions.Renew(name, epoch):
                 self.local_jobs.renew(name, epoch)
             case actions.Enqueue():
-                self._spawn(self._queue.publish(action))
+                spawn(self._store_tasks, self._queue.publish(action))
             case _:
-                self._spawn(self.rows.execute(action))
-
-    def _spawn(self, work: Awaitable[None]) -> None:
-        task = asyncio.ensure_future(work)
-        self._store_tasks.add(task)
-        task.add_done_callback(self._store_tasks.discard)
+                spawn(self._store_tasks, self.rows.execute(action))
 
     async def _prune_jobs(self) -> None:
         while True:

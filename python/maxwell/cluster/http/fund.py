@@ -63,10 +63,7 @@ class JobFunding:
 
         # The amendment can outlast this request, and can miss the attempt's bill.
         self._member.billing.release_when(top_up.grant, is_unused)
-        self._member.reconciler.amend(
-            row.name, row.id, lambda now: _with_top_up(now, row.fence, top_up)
-        )
-        self._member.rows.wake()
+        self._member.rows.amend(row, lambda now: _with_top_up(now, row.fence, top_up))
         await self._member.rows.wait_until(
             lambda: self._is_recorded(row, top_up) or self._has_attempt_ended(row),
             timeout_s=CONFIRM_TIMEOUT_S,
@@ -88,8 +85,7 @@ class JobFunding:
             now = reconciler.jobs.get(row.name)
             return now is None or now.id != row.id or _with_spend_max(now, limit_microusd) is now
 
-        reconciler.amend(row.name, row.id, lambda now: _with_spend_max(now, limit_microusd))
-        self._member.rows.wake()
+        self._member.rows.amend(row, lambda now: _with_spend_max(now, limit_microusd))
         if not await self._member.rows.wait_until(is_recorded, timeout_s=CONFIRM_TIMEOUT_S):
             raise cluster_timeout_error(f"the limit of {row.name!r} may not survive a restart")
 

@@ -357,12 +357,10 @@ class LocalHandlers(Handlers):
 
     def _remember_bid(self, operation: object, process: api.Process) -> None:
         """Stores a VM's new bid in its job's row, so that the bid survives a move."""
-        reconciler = self._member.reconciler
-        row = reconciler.jobs.get(process.name)
+        row = self._member.reconciler.jobs.get(process.name)
         if isinstance(operation, messages.Rebid) and row and row.vm and row.state != "ended":
             change = vm_rows.set_bid(operation.bid_ppm, operation.urgency_millis)
-            reconciler.amend(row.name, row.id, change)
-            self._member.rows.wake()
+            self._member.rows.amend(row, change)
 
 
 class ClusterHandlers(LocalHandlers):
@@ -635,8 +633,7 @@ class ClusterHandlers(LocalHandlers):
         is_queued = row.state == "waiting" and reconciler.assignment.is_queued(row)
         if not (is_queued and reconciler.pick_node(row)):
             return row
-        reconciler.amend(row.name, row.id, lambda now: replace(now, is_urgent=True))
-        member.rows.wake()
+        member.rows.amend(row, lambda now: replace(now, is_urgent=True))
         await member.rows.wait_until(
             lambda: latest().state in ("running", "ended"),
             timeout_s=PLACEMENT_TIMEOUT_S,

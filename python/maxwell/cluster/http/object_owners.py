@@ -27,6 +27,7 @@ from maxwell.gateway.shared.object_owners import (
     OwnerFile,
     Record,
 )
+from maxwell.node.async_tasks import spawn
 from maxwell.records.api.state_dir import OWNERS_FILE
 from maxwell.util.ticks import until_tick_s
 
@@ -144,10 +145,7 @@ class ClusterOwners:
             return True
 
         peers = (peer for peer in self._group() if peer not in self._lagging)
-        sending = [asyncio.create_task(send(peer)) for peer in peers]
-        for task in sending:
-            self._sending.add(task)
-            task.add_done_callback(self._sending.discard)
+        sending = [spawn(self._sending, send(peer)) for peer in peers]
         if sending:
             await asyncio.wait(sending, timeout=_GROUP_WAIT_S)
         for is_stored in asyncio.as_completed(sending):

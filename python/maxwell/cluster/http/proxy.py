@@ -25,12 +25,13 @@ from starlette.routing import Route
 
 from maxwell.cluster.core.outdated_peers import outdated_peers_error
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.node.async_tasks import spawn, within
 from maxwell.node.http.grant_auth import OPERATOR_FILES
 from maxwell.node.http.responses import ClosingStreamingResponse, encode, error_response
 from maxwell.records.api.models import API
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Coroutine
+    from collections.abc import AsyncIterator, Callable
 
     from starlette.requests import Request
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -312,16 +313,13 @@ class ProxyServer:
             if not body.is_closed:
                 await frames.put(frame)
 
-        download = self._spawn(self._download_body(envelope, body))
-        handler = self._spawn(self._handle(envelope, body.receive, send_frames))
+        download = spawn(self._tasks, self._download_body(envelope, body))
+        handler = spawn(self._tasks, self._handle(envelope, body.receive, send_frames))
         try:
             await send({"type": "http.response.start", "status": 200, "headers": []})
             frame = encode_frame(Frame.KEEP_ALIVE)
             while frame[0] != Frame.END and not (handler.done() and frames.empty()):
-                frame = encode_frame(Frame.KEEP_ALIVE)
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(KEEP_ALIVE_S):
-                        frame = await frames.get()
+                frame = await within(KEEP_ALIVE_S, frames.get()) or encode_frame(Frame.KEEP_ALIVE)
                 await send(_body_message(frame, has_more=True))
         finally:
             # Report a disconnect instead of cancelling the handler, which may be moving credits.
@@ -370,12 +368,6 @@ class ProxyServer:
             await body.write(b"")
         except MaxwellError, NatsError:
             body.close()
-
-    def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
-        task = asyncio.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
 
 
 def _body_message(data: bytes, *, has_more: bool) -> Message:

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import os
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
 from maxwell.cluster.core.state_schema import Endpoint, ProviderProbe
 from maxwell.cluster.jobs.providers import origin_of
+from maxwell.node.async_tasks import within
 from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
@@ -78,9 +78,7 @@ class ProviderProbes:
     async def run(self) -> None:
         """Probes the endpoints that any node suspects, until cancelled."""
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(until_tick_s(INTERVAL_S)):
-                    await self._is_due.wait()
+            await within(until_tick_s(INTERVAL_S), self._is_due.wait())
             self._is_due.clear()
             endpoints = self._endpoints()
             errors = await asyncio.gather(*map(self._probe, endpoints))

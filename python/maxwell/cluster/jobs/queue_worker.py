@@ -17,6 +17,7 @@ from nats.errors import Error as NatsError
 from maxwell.cluster.core.job_queue import POLL_MS
 from maxwell.cluster.jobs.error_boundary import log
 from maxwell.cluster.transport.work_queue import STREAM
+from maxwell.node.async_tasks import within
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -78,9 +79,7 @@ class QueueWorker:
             waits = self._mode() == "wait"
             self._published.clear()
             if not (await self._queue.pull(partial(self._take, waits), waits=waits) or waits):
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(self._reconciler.queue.poll_ms / 1_000):
-                        await self._published.wait()
+                await within(self._reconciler.queue.poll_ms / 1_000, self._published.wait())
             elif self._reconciler.queue.is_yielding:
                 self._reconciler.queue.is_yielding = False
                 await asyncio.sleep(POLL_MS / 1_000)

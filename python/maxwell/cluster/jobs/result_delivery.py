@@ -41,6 +41,7 @@ from maxwell.cluster.jobs.workdir_transfer import (
 from maxwell.config.exclusions import requested_patterns
 from maxwell.config.job_rules import is_enabled
 from maxwell.errors import MaxwellError
+from maxwell.node.async_tasks import spawn
 from maxwell.node.storage.uploads import InsufficientStorage, UploadStore
 from maxwell.records.api.models import Submission
 from maxwell.records.api.state_dir import UPLOADS_DIR
@@ -319,9 +320,7 @@ class ResultDelivery:
             for node in {self._member.name, *row.copies}:
                 digests[node].append(row.folder)
         for node, delivered in digests.items():
-            task = asyncio.create_task(self._delete_on(node, delivered))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            spawn(self._tasks, self._delete_on(node, delivered))
 
     async def _delete_on(self, node: str, digests: list[str]) -> None:
         with log_errors("deleting delivered results"), suppress(MaxwellError):

@@ -18,6 +18,7 @@ from maxwell.cluster.jobs.error_boundary import log
 from maxwell.cluster.transport.jetstream import ClusterStore, key_of
 from maxwell.cluster.transport.payload_limit import fit_row
 from maxwell.errors import NodeError
+from maxwell.node.async_tasks import within
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Sequence
@@ -215,10 +216,8 @@ class RowSync:
     ) -> bool:
         if self.store is None:
             return False
-        known, found = self._reconciler.revision_of(name), None
-        with suppress(TimeoutError):
-            async with asyncio.timeout(READ_TIMEOUT_S):
-                found = await self.store.read_job(name)
+        known = self._reconciler.revision_of(name)
+        found = await within(READ_TIMEOUT_S, self.store.read_job(name))
         if found is None:
             return False
         if found[1]:  # Its revision, which is 0 if the key does not exist.

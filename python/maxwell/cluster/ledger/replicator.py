@@ -21,6 +21,7 @@ from maxwell.cluster.ledger.store import LedgerStore
 from maxwell.cluster.ledger.takeover import Takeover
 from maxwell.cluster.transport.storage_errors import out_of_storage_error
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.node.async_tasks import within
 from maxwell.node.http.engine_client import engine_stopped_error
 from maxwell.node.rpc import messages
 from maxwell.node.rpc.batch_messages import Reserve
@@ -158,10 +159,8 @@ class LedgerReplicator:
                 await asyncio.sleep(INTERVAL_S)
             self._advertise()
             self._notify()
-            with suppress(TimeoutError):
-                is_settled = self._holdings.heads or self._reconciler.metrics.problem
-                async with asyncio.timeout(until_tick_s(INTERVAL_S if is_settled else RETRY_S)):
-                    await self._wakeup.wait()
+            is_settled = self._holdings.heads or self._reconciler.metrics.problem
+            await within(until_tick_s(INTERVAL_S if is_settled else RETRY_S), self._wakeup.wait())
         if self._final is not None:
             await self._holdings.finish(self._final)
 

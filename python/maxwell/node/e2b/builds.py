@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, Literal
 import msgspec
 
 from maxwell.errors import VmError
+from maxwell.node.async_tasks import spawn
 from maxwell.node.e2b.bodies import timestamp
 from maxwell.node.e2b.errors import E2bError, as_e2b_error
 from maxwell.node.e2b.recipes import Recipe
@@ -138,9 +139,7 @@ class Builds:
         """Starts a build as `caller`, maybe for another `client`. A repeat has no effect."""
         if build.status == "waiting":
             build.status = "building"
-            task = asyncio.create_task(self._run(build, caller, definition, client or caller))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            spawn(self._tasks, self._run(build, caller, definition, client or caller))
 
     def reject(self, build: Build, message: str) -> None:
         """Ends a build whose start was refused."""

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.errors import NodeError
+from maxwell.node.async_tasks import within
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -71,9 +71,7 @@ class ExecSlots:
         granted = asyncio.Event()
         self._waiting[granted] = pool, job
         try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(WAIT_MAX_S):
-                    await granted.wait()
+            await within(WAIT_MAX_S, granted.wait())
         except asyncio.CancelledError:
             if granted.is_set():
                 self._release(pool, job)

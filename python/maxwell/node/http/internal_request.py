@@ -11,6 +11,7 @@ import msgspec
 from starlette.datastructures import Headers
 
 from maxwell.errors import NodeError
+from maxwell.node.async_tasks import spawn
 from maxwell.records.api.models import Error
 
 if TYPE_CHECKING:
@@ -39,9 +40,7 @@ class InternalRequest:
         self._is_closed = self._is_complete = False
         self._error: Exception | None = None
         self._changed = asyncio.Event()
-        self._handler = asyncio.create_task(self._serve(app, scope))
-        _handlers.add(self._handler)
-        self._handler.add_done_callback(_handlers.discard)
+        spawn(_handlers, self._serve(app, scope))
 
     async def write(self, data: bytes, *, is_last: bool = False) -> None:
         """Sends a part of the body, or drops it if the application has finished.

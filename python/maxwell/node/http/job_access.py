@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from maxwell.config.job_names import grant_id_of
 from maxwell.errors import ConfigError, GrantError, MaxwellError, NodeError
+from maxwell.node.async_tasks import spawn
 from maxwell.node.http.exec_connection import ExecConnection
 from maxwell.node.http.exec_slots import ExecSlots, Occupant
 from maxwell.node.http.grant_auth import REQUEST_GRANT, is_tenant
@@ -101,9 +102,7 @@ class JobAccess:
         reader, writer = await asyncio.open_unix_connection(sock=connected)
         connection = JobConnection(found.process, reader, writer)
         if REQUEST_GRANT.get():
-            check = asyncio.create_task(self._abort_when_grant_ends(connection))
-            self._grant_checks.add(check)
-            check.add_done_callback(self._grant_checks.discard)
+            spawn(self._grant_checks, self._abort_when_grant_ends(connection))
         return connection
 
     async def _find(self, name: str, feature: Feature) -> messages.ExecSocket:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from maxwell.errors import ConfigError, MaxwellError, NodeError
+from maxwell.node.async_tasks import within
 from maxwell.node.http.agent_tool import (
     AgentTool,
     checked_path,
@@ -148,7 +149,7 @@ async def _event_lines(tool: AgentTool, data: bytes) -> AsyncIterator[bytes]:
             if events := decode_records(lines, FileEvent):
                 yield b"".join(encode(event) + b"\n" for event in events)
             await asyncio.sleep(0)  # A busy directory must not starve other requests.
-            while (part := await _read_until_heartbeat(tool)) is None:
+            while (part := await within(HEARTBEAT_S, tool.read())) is None:
                 yield b"{}\n"
             data = part
         failure = NodeError(f"the watch has ended: {tool.reason()}", code="MX2022")
@@ -156,11 +157,3 @@ async def _event_lines(tool: AgentTool, data: bytes) -> AsyncIterator[bytes]:
         failure = error
     record = Error(code=failure.code, message=failure.message, hint=failure.hint)
     yield encode(FileEvent(error=record)) + b"\n"
-
-
-async def _read_until_heartbeat(tool: AgentTool) -> bytes | None:
-    try:
-        async with asyncio.timeout(HEARTBEAT_S):
-            return await tool.read()
-    except TimeoutError:
-        return None

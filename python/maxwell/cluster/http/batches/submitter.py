@@ -37,6 +37,7 @@ from maxwell.cluster.jobs.error_boundary import as_job_error, log
 from maxwell.cluster.jobs.reservation_client import INSUFFICIENT_FUNDS
 from maxwell.cluster.transport.payload_limit import check_new_job
 from maxwell.errors import ConfigError, MaxwellError, NodeError
+from maxwell.node.async_tasks import within
 from maxwell.node.rpc import messages
 from maxwell.node.rpc.batch_messages import (
     BatchJobExit,
@@ -212,9 +213,7 @@ class BatchSubmitter:
                 except MaxwellError:  # The disk is full, NATS is down or the node is stopping.
                     self._homes = set()
                     await asyncio.sleep(POLL_INTERVAL_S)
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(until_tick_s(POLL_INTERVAL_S)):
-                        await self._wakeup.wait()
+                await within(until_tick_s(POLL_INTERVAL_S), self._wakeup.wait())
         finally:
             self._homes = set()
             for batch in list(self._batches.values()):
@@ -394,8 +393,7 @@ class BatchSubmitter:
         if row.state == "waiting":
             batch.waiting.add(job.index)
             if row.avoided != (nodes := batch.state.avoided_nodes):
-                self._member.reconciler.amend(row.name, row.id, partial(replace, avoided=nodes))
-                self._member.rows.wake()
+                self._member.rows.amend(row, partial(replace, avoided=nodes))
         elif job.index in batch.waiting:
             batch.waiting.remove(job.index)
             if batch.state.startable:

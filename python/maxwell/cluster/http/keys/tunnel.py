@@ -17,6 +17,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.node.async_tasks import within
 from maxwell.node.http.reply_deliveries import STALL_TIMEOUT_S
 
 if TYPE_CHECKING:
@@ -87,10 +88,8 @@ class Tunnels:
         return Response()
 
     async def _read(self, request: Request) -> Response:
-        try:
-            async with asyncio.timeout(_POLL_S):
-                data = await self._use(request).read(request.path_params["part"])
-        except TimeoutError:
+        data = await within(_POLL_S, self._use(request).read(request.path_params["part"]))
+        if data is None:
             return Response(status_code=HTTPStatus.NO_CONTENT.value)
         return Response(self._member.env.encrypt_message(data))
 
