@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from maxwell.client import requests
 from maxwell.cluster.core.discounts import discount_credits
-from maxwell.errors import MaxwellError, NodeError, VmError, error_of
+from maxwell.errors import MaxwellError, VmError, error_of
 from maxwell.records.api import models as api
 from maxwell.records.api.abridged_text import (
     TEXT_BYTES_MAX,
@@ -99,14 +99,6 @@ def funding_wait(row: JobRow) -> str:
         f"waiting for account {row.account!r} on node {row.home} to have "
         f"{format_energy(row.funds)} available, which must be reserved before a job can start "
         "on another node; lower --funds, or give the account more credits"
-    )
-
-
-def name_taken_error(name: str) -> NodeError:
-    return NodeError(
-        f"process name {name!r} is already in use",
-        code="MX2005",
-        hint="choose another name, omit the name, or wait for that process to exit",
     )
 
 

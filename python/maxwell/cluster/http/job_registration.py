@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.cluster.core.job_status import name_taken_error, yields_to
+from maxwell.cluster.core.job_status import yields_to
 from maxwell.errors import InsufficientEnergy, MaxwellError, NodeError
 from maxwell.node.name_generator import NameGenerator
+from maxwell.node.services.batches.queries import name_taken_error
 from maxwell.util.shared_tasks import result_of
 
 if TYPE_CHECKING:

@@ -19,11 +19,18 @@ PEER_TIMEOUT_S: Final = 3.0
 
 
 async def ask_peer[T](
-    member: Member, node: str, path: str, kind: type[T], *, timeout_s: float = PEER_TIMEOUT_S
+    member: Member,
+    node: str,
+    path: str,
+    kind: type[T],
+    body: bytes = b"",
+    *,
+    timeout_s: float = PEER_TIMEOUT_S,
 ) -> T | None:
-    """Returns a peer's answer to a GET request, or None if it fails or does not answer."""
+    """Returns a peer's answer to a GET, or a POST of `body`; None if it fails or is silent."""
+    method = "POST" if body else "GET"
     try:
-        response = await member.relay.request(node, "GET", path, timeout_s=timeout_s)
+        response = await member.relay.request(node, method, path, body, timeout_s=timeout_s)
     except MaxwellError:
         return None
     return msgspec.json.decode(response.body, type=kind)

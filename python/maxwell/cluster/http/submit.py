@@ -21,7 +21,7 @@ from maxwell.batch.core.total import has_pacing_limit
 from maxwell.batch.core.versions import FoundCode
 from maxwell.batch.quotas import check_portable_size
 from maxwell.batch.submission import retry_submission, with_transcripts_decided, without_run_options
-from maxwell.cluster.core.job_status import decode_error, failure_of, name_taken_error
+from maxwell.cluster.core.job_status import decode_error, failure_of
 from maxwell.cluster.core.row_versions import required_schema
 from maxwell.cluster.core.state_schema import JobRow, VmJob
 from maxwell.cluster.http.batches.directories import earlier_attempts
@@ -59,7 +59,7 @@ from maxwell.node.http.grant_auth import REQUEST_GRANT
 from maxwell.node.http.validation import check_in_place
 from maxwell.node.name_generator import NameGenerator
 from maxwell.node.rpc.messages import ListProcesses
-from maxwell.node.services.batches.queries import name_kept_error
+from maxwell.node.services.batches.queries import name_kept_error, name_taken_error
 from maxwell.records.api.models import CarriedPaths
 from maxwell.runtimes.ignored_secrets import check_ignored_secrets
 from maxwell.util.file_trees.archive.ignore_rules import IgnoreRules

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 from urllib.parse import urlencode
 
 import msgspec
@@ -20,7 +20,7 @@ from maxwell.client.task_decoder import TaskDecoder
 from maxwell.config.batches import member_name
 from maxwell.config.job_names import unqualified_name
 from maxwell.errors import MaxwellError
-from maxwell.node.http.internal_request import internal_get
+from maxwell.node.http.internal_request import internal_get, internal_json
 from maxwell.records.api.call_log import CALLS_STREAM, CallLogDecoder
 from maxwell.records.api.models import API, Process
 from maxwell.records.call_list import CallGap, ModelCall
@@ -28,7 +28,7 @@ from maxwell.records.log_files import has_log, log_path
 from maxwell.records.transcript_log import TRANSCRIPTS_STREAM, TranscriptDecoder
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Iterator, Sequence
+    from collections.abc import AsyncGenerator, Iterable, Iterator, Sequence
     from pathlib import Path
 
     from starlette.requests import Request
@@ -39,6 +39,12 @@ if TYPE_CHECKING:
 FOLLOW_INTERVAL_S: Final = 1.0
 FOLLOW_TASKS_PER_S: Final = 5_000
 _encoder: Final = msgspec.json.Encoder()
+
+
+class _LogDecoder[T](Protocol):
+    def feed(self, data: bytes, /) -> Iterable[T]: ...
+
+    def finish(self) -> Iterable[T]: ...
 
 
 class BatchCalls:
@@ -52,8 +58,7 @@ class BatchCalls:
     async def status(self, name: str) -> Process | None:
         """Returns the status of a job or batch, or None if it is unavailable."""
         try:
-            body = b"".join([part async for part in self._get(name)])
-            return msgspec.json.decode(body, type=Process)
+            return await internal_json(self._request.scope, f"{API}/processes/{name}", Process)
         except MaxwellError, msgspec.DecodeError:
             return None
 
@@ -121,23 +126,13 @@ class BatchCalls:
             yield gap
         listed: set[str] = set()
         for owner, query in logs:
-            async for item in self._decode_transcript(owner, query):
+            parts = self._get(owner, "/logs", f"stream={TRANSCRIPTS_STREAM}&{query}")
+            async for item in _decoded(parts, TranscriptDecoder()):
                 if isinstance(item, CallGap):
                     yield CallGap(f"{job}: {item.reason}")
                 elif item.id not in listed:
                     listed.add(item.id)
                     yield replace(item, job=job)
-
-    async def _decode_transcript(self, name: str, query: str) -> AsyncGenerator[Exchange | CallGap]:
-        decoder = TranscriptDecoder()
-        try:
-            async for part in self._get(name, "/logs", f"stream={TRANSCRIPTS_STREAM}&{query}"):
-                for item in decoder.feed(part):
-                    yield item
-        except MaxwellError as error:
-            yield CallGap(error.message)
-        for gap in decoder.finish():
-            yield gap
 
     async def _tasks(self, *, must_read: bool) -> AsyncGenerator[Task]:
         """Yields the tasks that can be read; the caller counts them.
@@ -165,7 +160,8 @@ class BatchCalls:
         listed: set[ModelCall] = set()
         for owner, query in logs:
             in_earlier_logs = frozenset(listed)
-            async for item in self._decode(owner, f"stream={CALLS_STREAM}&{query}"):
+            parts = self._get(owner, "/logs", f"stream={CALLS_STREAM}&{query}")
+            async for item in _decoded(parts, CallLogDecoder()):
                 if isinstance(item, CallGap):
                     yield CallGap(f"{job}: {item.reason}")
                 elif item not in in_earlier_logs:
@@ -213,19 +209,22 @@ class BatchCalls:
             else:
                 yield self._name, f"task={task.index}&pid={pid}"
 
-    async def _decode(self, name: str, query: str) -> AsyncGenerator[ModelCall | CallGap]:
-        decoder = CallLogDecoder()
-        try:
-            async for part in self._get(name, "/logs", query):
-                for item in decoder.feed(part):
-                    yield item
-        except MaxwellError as error:
-            yield CallGap(error.message)
-        for call in decoder.finish():
-            yield call
-
-    def _get(self, name: str, resource: str = "", query: str = "") -> AsyncGenerator[bytes]:
+    def _get(self, name: str, resource: str, query: str = "") -> AsyncGenerator[bytes]:
         return internal_get(self._request.scope, f"{API}/processes/{name}{resource}", query)
+
+
+async def _decoded[T](
+    parts: AsyncGenerator[bytes], decoder: _LogDecoder[T]
+) -> AsyncGenerator[T | CallGap]:
+    """Yields the items of one log, with a gap if it breaks off."""
+    try:
+        async for part in parts:
+            for item in decoder.feed(part):
+                yield item
+    except MaxwellError as error:
+        yield CallGap(error.message)
+    for item in decoder.finish():
+        yield item
 
 
 def _unread_tasks(received: int, count: int) -> CallGap:

@@ -9,11 +9,9 @@ from __future__ import annotations
 from contextlib import aclosing
 from typing import TYPE_CHECKING
 
-import msgspec
-
 from maxwell.client.task_decoder import TaskDecoder
 from maxwell.errors import NodeError
-from maxwell.node.http.internal_request import internal_get
+from maxwell.node.http.internal_request import internal_get, internal_json
 from maxwell.records.api.batch_progress import progress_of
 from maxwell.records.api.models import API, Process
 
@@ -27,8 +25,7 @@ if TYPE_CHECKING:
 
 async def read_batch(request: Request) -> Process:
     """Returns the status of the process that a request names."""
-    body = b"".join([part async for part in internal_get(request.scope, _path(request))])
-    return msgspec.json.decode(body, type=Process)
+    return await internal_json(request.scope, _path(request), Process)
 
 
 async def read_rows(request: Request, batch: Process, add: Callable[[Task], None]) -> None:

@@ -8,12 +8,10 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-import msgspec
-
 from maxwell.batch.comparison.groups import ComparisonBuilder
 from maxwell.errors import NodeError
 from maxwell.node.http.batch_rows import read_batch, read_rows
-from maxwell.node.http.internal_request import internal_get
+from maxwell.node.http.internal_request import internal_json
 from maxwell.records.api.models import API, Node
 
 if TYPE_CHECKING:
@@ -37,7 +35,7 @@ async def _has_energy_meter(request: Request, batch: Process) -> bool:
     if batch.node:
         return False
     try:
-        body = b"".join([part async for part in internal_get(request.scope, f"{API}/node")])
+        node = await internal_json(request.scope, f"{API}/node", Node)
     except NodeError:
         return False
-    return msgspec.json.decode(body, type=Node).provenance == "silicon"
+    return node.provenance == "silicon"

@@ -143,3 +143,9 @@ async def internal_get(scope: Scope, path: str, query: str = "") -> AsyncGenerat
             raise NodeError(reported.message, code=reported.code)
         while part := await request.read():
             yield part
+
+
+async def internal_json[T](scope: Scope, path: str, kind: type[T], query: str = "") -> T:
+    """Like `internal_get`, but decodes the whole body."""
+    body = b"".join([part async for part in internal_get(scope, path, query)])
+    return msgspec.json.decode(body, type=kind)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from typing import TYPE_CHECKING, Final
 
@@ -147,15 +148,10 @@ class Listeners:
 
 
 def _loopback(port: int) -> socket.socket:
-    listening = socket.socket()
-    listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     try:
-        listening.bind(("127.0.0.1", port))
-        listening.listen(BACKLOG)
+        return socket.create_server(("127.0.0.1", port), backlog=BACKLOG)
     except OSError as error:
-        listening.close()
         raise ConfigError(
-            f"failed to listen on port {port}: {error.strerror}",
+            f"failed to listen on port {port}: {os.strerror(error.errno or 0)}",
             hint="use --port 0 to pick a free port",
         ) from error
-    return listening

@@ -6,14 +6,14 @@ As in `batch_calls`, every read goes through a route, so that grants and a clust
 from __future__ import annotations
 
 from contextlib import aclosing, suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlencode
 
 import msgspec
 
 from maxwell.config.batches import split_member_name
 from maxwell.errors import MaxwellError
-from maxwell.node.http.internal_request import internal_get
+from maxwell.node.http.internal_request import internal_get, internal_json
 from maxwell.node.http.job_logs import LogQuery
 from maxwell.node.http.responses import ClosingStreamingResponse
 from maxwell.records.api.models import API, Process
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from starlette.requests import Request
     from starlette.responses import Response
 
+_JOBS: Final = f"{API}/processes"
+
 
 async def task_attempt_logs(request: Request, missing: MaxwellError) -> Response:
     """Serves an attempt that a job lacks from its task's history, or else raises `missing`."""
@@ -32,15 +34,10 @@ async def task_attempt_logs(request: Request, missing: MaxwellError) -> Response
     batch, index = split_member_name(name)
     if query.task or not batch:
         raise missing
-
-    async def read(path: str, parameters: str = "") -> bytes:
-        parts = internal_get(request.scope, f"{API}/processes/{path}", parameters)
-        return b"".join([part async for part in parts])
-
     owner, wanted = batch, None
     with suppress(MaxwellError, msgspec.DecodeError):
-        job = msgspec.json.decode(await read(name), type=Process)
-        task = msgspec.json.decode(await read(f"{batch}/tasks", f"task={index}"), type=Task)
+        job = await internal_json(request.scope, f"{_JOBS}/{name}", Process)
+        task = await internal_json(request.scope, f"{_JOBS}/{batch}/tasks", Task, f"task={index}")
         if task.result.outcome == "active" and query.attempt == task.result.next_attempt:
             owner, wanted = name, {"follow": int(query.follow)}
         elif result_id := _selected_result(query, task):
@@ -50,7 +47,7 @@ async def task_attempt_logs(request: Request, missing: MaxwellError) -> Response
     if wanted is None:
         raise missing
     kept = {k: v for k, v in request.query_params.items() if k in ("from", "text", "stream")}
-    parts = internal_get(request.scope, f"{API}/processes/{owner}/logs", urlencode(kept | wanted))
+    parts = internal_get(request.scope, f"{_JOBS}/{owner}/logs", urlencode(kept | wanted))
     first = b"" if "follow" in wanted else await anext(parts, b"")  # Raises if the log is gone.
 
     async def chunks() -> AsyncGenerator[bytes]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import logging
 from collections import deque
 from pathlib import Path
@@ -110,9 +109,8 @@ class RpcChannel[T]:
                 sent = self._socket.send(self._outgoing)
             except BlockingIOError:
                 break
-            except OSError as error:
-                if error.errno != errno.EINTR:
-                    self.is_open = False
+            except OSError:
+                self.is_open = False
             else:
                 del self._outgoing[:sent]
                 self.sent_bytes += sent
@@ -142,9 +140,7 @@ class RpcChannel[T]:
                 data = self._socket.recv(_READ_BYTES)
             except BlockingIOError:
                 break
-            except OSError as error:
-                if error.errno == errno.EINTR:
-                    continue
+            except OSError:
                 data = b""
             if not data:
                 self.is_open = False

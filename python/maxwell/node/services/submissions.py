@@ -30,12 +30,12 @@ from maxwell.engine.core.judged_exits import with_remaining_limits
 from maxwell.engine.core.prepared_workload import AdmittedVm
 from maxwell.engine.drivers.vm.launch_setup import admitted_image
 from maxwell.engine.engine import check_memory
-from maxwell.errors import ConfigError, MaxwellError, NodeError
+from maxwell.errors import ConfigError, MaxwellError
 from maxwell.market.grants.token import grant_of
 from maxwell.node.name_generator import NameGenerator
 from maxwell.node.rpc import messages
 from maxwell.node.services.batches.directory_checks import check_unused
-from maxwell.node.services.batches.queries import name_kept_error
+from maxwell.node.services.batches.queries import name_kept_error, name_taken_error
 from maxwell.node.services.compile_queue import CompileResult
 from maxwell.node.services.conversation_totals import restore_totals
 from maxwell.node.services.fleet_resources import LoadedResources, needs_loading, uses_own_models
@@ -97,14 +97,6 @@ class Payers(NamedTuple):
     accounts: AccountManager
     sponsors: SponsorManager
     grants: GrantManager
-
-
-def _name_in_use_error(name: str) -> NodeError:
-    return NodeError(
-        f"process name {name!r} is already in use",
-        code="MX2005",
-        hint="choose another name, omit the name, or wait for that process to exit",
-    )
 
 
 def _task_bytes(request: messages.Submit) -> int:
@@ -327,7 +319,7 @@ class SubmissionManager:
 
         if request.is_named:
             if is_used(process.name):
-                raise _name_in_use_error(process.name)
+                raise name_taken_error(process.name)
             is_new = not (request.is_retry or request.job.epoch)
             finished = self._batches.queries.finished.get(process.name)
             if is_new and finished and finished.batch:  # A lost node's single job is there too.
@@ -380,7 +372,7 @@ class SubmissionManager:
         batches = (other.config.name for other in self._batches.queries.templates)
         for name in (*self._engine.processes.by_name, *self._reserved, *taken, *batches):
             if is_member_name(name, template):
-                raise _name_in_use_error(name)
+                raise name_taken_error(name)
 
     def _admit(self, pending: _PendingSubmission) -> None:
         """Reserves a submission's process names and queues its modules for compilation."""

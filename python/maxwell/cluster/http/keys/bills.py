@@ -12,10 +12,9 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from maxwell.cluster.http.keys.call_lists import KEY_NAME
-from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
+from maxwell.cluster.http.peer_process_lookup import PeerProcesses, ask_peer
 from maxwell.config.job_names import unqualified_name
 from maxwell.engine.job_status import KEY_COMMAND
-from maxwell.errors import MaxwellError
 from maxwell.node.http.grant_auth import REQUEST_GRANT
 from maxwell.node.http.responses import encode, json_response
 from maxwell.node.rpc import messages
@@ -85,7 +84,8 @@ class KeyBills:
         """Returns the parts by name and account, because sub-grants share their names."""
         names = tuple(sorted({key.name for key in keys}))
         peers = PeerProcesses(self._member).nodes
-        replies = await asyncio.gather(*(self._ask(node, names) for node in peers))
+        asking = (ask_peer(self._member, n, _PATH, list[Process], encode(names)) for n in peers)
+        replies = await asyncio.gather(*asking)
         by_node = {n: reply for n, reply in zip(peers, replies, strict=True) if reply is not None}
         by_node[self._member.name] = await self._local(names)
         parts: dict[tuple[str, str], list[Process]] = defaultdict(list)
@@ -103,15 +103,6 @@ class KeyBills:
         for found in parts.values():
             found.sort(key=lambda part: (part.outcome is None, part.submitted_at))
         return parts
-
-    async def _ask(self, node: str, names: tuple[str, ...]) -> list[Process] | None:
-        try:
-            reply = await self._member.relay.request(
-                node, "POST", _PATH, encode(names), timeout_s=PEER_TIMEOUT_S
-            )
-        except MaxwellError:
-            return None
-        return msgspec.json.decode(reply.body, type=list[Process])
 
     async def _serve(self, request: Request) -> Response:
         names = msgspec.json.decode(await request.body(), type=tuple[str, ...])

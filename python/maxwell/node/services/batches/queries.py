@@ -180,6 +180,14 @@ def finished_error(name: str) -> NodeError:
     return NodeError(f"batch {name!r} has finished", code="MX2002", hint=hint)
 
 
+def name_taken_error(name: str) -> NodeError:
+    return NodeError(
+        f"process name {name!r} is already in use",
+        code="MX2005",
+        hint="choose another name, omit the name, or wait for that process to exit",
+    )
+
+
 def name_kept_error(name: str) -> NodeError:
     """Returns the error for a new job or batch that would displace a finished batch."""
     name = unqualified_name(name)
