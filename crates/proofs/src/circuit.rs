@@ -1,9 +1,9 @@
 //! Constraint systems over tensors of 16-bit cells.
 //!
-//! A circuit lists committed witness tensors, lookups of their cells in public tables, and
-//! polynomial expressions that must be zero. Prover and verifier both build it from public data.
-//! The protocol reduces every lookup and constraint to linear claims on the witness and the
-//! weights, and those to one evaluation of each. See docs/design/proofs.md.
+//! A circuit describes a correct run of a transformer. It lists committed witness tensors, lookups
+//! of their cells in public tables, and polynomial expressions that must be zero. Prover and
+//! verifier both build it from public data. `verifier/circuit.rs` reduces every lookup and
+//! constraint to linear claims on the witness and the weights, and those to one evaluation of each.
 
 pub(crate) mod expression;
 pub(crate) mod linear_form;
@@ -47,7 +47,7 @@ pub(crate) struct Circuit {
 }
 
 impl Circuit {
-    /// Groups the lookups into batches, whose multiplicity tensors follow `shapes` in the witness.
+    /// Batches the lookups. Tensors that count each table row's uses follow the witness's `shapes`.
     pub(crate) fn new(
         mut shapes: Vec<Vec<usize>>,
         weights: Arc<Packing>,

@@ -1,6 +1,13 @@
 //! Layout of committed values. Prover and verifier derive it from the architecture and batch size,
 //! never from a proof.
 //!
+//! An operation computes an accumulator `acc` per cell, such as `x·W + bias`, and rescales it by a
+//! public multiplier `m`. It proves `acc·m + 2^(shift − 1) = q·2^shift + r` and `y = table[q]`, for
+//! the *quotient* `q`, the output `y` and the remainder `r`, whose bytes are its *limbs*. A lookup
+//! argument shows that each `(q, y)` is an entry of the table, and that each limb is from 0 to 255.
+//! An entry's *multiplicity* is how often it is looked up. `prover/lookup_leaves.rs` explains how
+//! every lookup and entry becomes one fraction, a *leaf*, of a sum that must be zero.
+//!
 //! Each tensor axis is padded to a power of two. Padding cells hold the operation's ordinary result
 //! with zero weights, so lookups and identities constrain them like any other cell.
 
@@ -69,7 +76,7 @@ pub struct Block {
 
 /// Padded shape of the weights of an operation, as `(K bits, N bits, N)`; `None` without weights.
 ///
-/// Weights are laid out with k in the low bits: index = n·2^(K bits) + k.
+/// Each of the N output channels reads K inputs. Its weight k has the index `n·2^(K bits) + k`.
 #[must_use]
 pub fn weight_shape(architecture: &Architecture, op: usize) -> Option<(usize, usize, usize)> {
     let op = &architecture.ops()[op];
@@ -87,10 +94,11 @@ pub fn weight_shape(architecture: &Architecture, op: usize) -> Option<(usize, us
     Some((k_bits, log2_ceil(n), n))
 }
 
-/// Returns the model's weight count, including padding.
+/// Counts the model's stored weights, `N·2^(K bits)` per operation, for the check of their limit.
 #[must_use]
 pub fn weight_cells(architecture: &Architecture) -> usize {
     let shapes = (0..architecture.ops().len()).filter_map(|op| weight_shape(architecture, op));
+    // The sizes are not checked yet, so the shift is capped and the count saturates.
     shapes.fold(0, |sum, (k, _, n)| sum.saturating_add(n.saturating_mul(1 << k.min(40))))
 }
 
@@ -116,22 +124,22 @@ pub fn weight_blocks(architecture: &Architecture) -> Vec<(WeightBlock, Block)> {
     blocks
 }
 
-/// Identifies a block of the witness commitment. Variants are in canonical order.
+/// Identifies a block of the witness, the values that one run commits to. Variants are in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Column {
-    /// Quotients of an operation.
+    /// The quotient `q` of each cell of the operation with this index.
     Quotient(usize),
-    /// One byte limb of the remainders of an operation.
+    /// One byte of each cell's remainder, by operation and byte index, lowest first.
     Limb(usize, usize),
-    /// Outputs of an operation.
+    /// The output `y` of each cell of the operation with this index.
     Output(usize),
-    /// Lookup multiplicities of a table's entries.
+    /// How often each entry of the table with this index is looked up.
     TableMultiplicities(usize),
-    /// Lookup multiplicities of the byte values.
+    /// How often each value from 0 to 255 occurs as a limb.
     RangeMultiplicities,
     /// The input, when it is hidden.
     Input,
-    /// Lookup multiplicities of a hidden input's values.
+    /// How often each permitted value occurs in a hidden input.
     InputMultiplicities,
 }
 
@@ -180,29 +188,29 @@ pub fn input_entry(input: &Tensor, index: usize) -> i64 {
     (i64::from(input.lo) + index as i64).min(i64::from(input.hi))
 }
 
-/// A run of leaves of the shared lookup argument.
+/// A run of leaves of the model's one lookup argument: either lookups or the entries they may find.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Segment {
-    /// Lookups (q, y) of an operation.
+    /// The pair of quotient and output of each cell of an operation, to be found in its `Table`.
     TableLookups(usize),
-    /// Lookups of one limb of an operation.
+    /// The values of the [`Column::Limb`] with the same indices, to be found in `Range`.
     LimbLookups(usize, usize),
     /// The entries of a table.
     Table(usize),
     /// The entries of the byte range.
     Range,
-    /// Lookups of a hidden input.
+    /// The cells of a hidden input, to be found in `InputRange`.
     InputLookups,
     /// The values that an input can have.
     InputRange,
 }
 
-/// Segments of the lookup argument, largest first, with log2 of their size and their first leaf. Each
-/// starts at a multiple of its size, so the low bits of a leaf's index are its index in the segment.
+/// The segments of the lookup argument, largest first. Each therefore starts at a multiple of its
+/// size, so the low bits of a leaf's index are its index in the segment.
 pub struct Segments {
     /// Segment, log2 of its size, first leaf.
     pub parts: Vec<(Segment, usize, usize)>,
-    /// Total number of leaves. They are implicitly padded to a power of two with the fraction 0/1.
+    /// The number of leaves, before they are padded to a power of two with fractions of value zero.
     pub len: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Maps claims from output to input positions along one axis of a convolution or pooling window.
+//! Turns a weighted sum of a convolution's or pool's outputs into one of its inputs, on one axis.
 
 use crate::extension::Extension;
 
@@ -17,7 +17,7 @@ pub(crate) struct WindowAxis {
 }
 
 impl WindowAxis {
-    /// Computes A(h) for every non-padding input position h: the sum of `positions[o]·kernel[i]`
+    /// Computes the weight of each real input position h: the sum of `positions[o]·kernel(i)`
     /// over output positions o and kernel offsets i with `o·stride + i − before = h`.
     pub(crate) fn spread<E: Extension>(
         self,

@@ -1,10 +1,11 @@
 //! Evaluation claims, and batching of all claims on a matrix into one opening.
 //!
-//! A claim on a block that spans whole rows factors into a row part (eq over the block's rows) and
-//! a column part (eq over one row). A claim on a block smaller than a row has only a column part.
-//! Claims with the same column part, or in the same row, form a *group* that shares one vector of
-//! `C` values. One sum-check over the columns reduces all groups to a single column point, where
-//! one linear combination of rows is opened.
+//! A claim is a sum of a block's cells with the weights `eq(point, index)` (see `mle.rs`). For a
+//! block that spans whole rows, these factor into a row part and a column part. A smaller block has
+//! only a column part. Claims with the same column part, or in the same row, form a *group* that
+//! shares one row-sized vector. One sum-check over the columns reduces all groups to a single
+//! column point, where one linear combination of rows is opened. That includes the *proximity row*,
+//! a random combination of all rows, which shows that they are codewords (`verifier/opening.rs`).
 
 use crate::extension::Extension;
 use crate::mle;
@@ -17,7 +18,6 @@ pub(crate) struct Claim<E, V> {
     pub(crate) block: usize,
     /// The point, lowest coordinate first.
     pub(crate) point: Vec<E>,
-    /// The claimed value.
     pub(crate) value: V,
 }
 
@@ -32,7 +32,6 @@ pub(crate) enum Group<E> {
     },
     /// Claims on blocks inside this row.
     Row {
-        /// The row.
         row: usize,
         /// Indices of the claims.
         claims: Vec<usize>,
@@ -105,9 +104,9 @@ pub(crate) fn group_weights<E: Extension>(
     weights
 }
 
-/// Returns each row's coefficient in the opened combination. Groups are weighted by `group_coefficients`,
-/// claims by `claim_weights`, the proximity row by the last group weight, and the mask (one extension
-/// element per column) by 1.
+/// Returns each row's coefficient in the opened combination. Groups are weighted by
+/// `group_coefficients`, whose last entry weights the proximity row's coefficients, `random`.
+/// Claims are weighted by `claim_weights`, and the random mask of a hiding proof by 1.
 pub(crate) fn all_factors<E: Extension, V>(
     matrix: &MatrixLayout,
     all_claims: &[Claim<E, V>],

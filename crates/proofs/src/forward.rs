@@ -1,4 +1,6 @@
 //! The integer forward pass on padded tensors, which produces the prover's witness.
+//!
+//! `commitment_layout.rs` defines the padding, accumulators, quotients, limbs and multiplicities.
 
 mod linear;
 
@@ -15,7 +17,7 @@ pub struct PackedWeights {
     pub weights: Vec<i16>,
     /// Biases, excluding padding channels.
     pub bias: Vec<i64>,
-    /// log2 of the padded K.
+    /// log2 of the padded K, the number of inputs that each output channel reads.
     pub k_bits: usize,
     /// Whether all products are at most 2^23, so that a sum of 128 fits in an i32.
     pub small_products: bool,
@@ -183,6 +185,7 @@ pub fn channel_axis(architecture: &Architecture, index: usize) -> (usize, usize)
     }
 }
 
+/// Rounds each `accumulator·multiplier / 2^shift`, and records its remainder and table value.
 fn requantise(
     architecture: &Architecture,
     op: &Op,

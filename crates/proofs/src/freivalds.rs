@@ -1,5 +1,5 @@
-//! Tier 1 verification: Freivalds' matrix product check (1979), precomputed as in Slalom (Tramèr
-//! and Boneh 2019). It relies on a local auditor's secret and is not publicly verifiable.
+//! Audits `acc = x·W + bias` with Freivalds' check (1979), precomputed as in Slalom (Tramèr and
+//! Boneh 2019). This is tier 1: it relies on a local auditor's secret, and convinces nobody else.
 //!
 //! The auditor draws a secret r and stores W·r. The worker submits its accumulators *before*
 //! learning anything about r, and the auditor compares ⟨x, W·r⟩ with ⟨acc − bias, r⟩ modulo p. An
@@ -20,7 +20,7 @@ pub struct Secret {
     r: Vec<u64>,
     /// W·r, one number per input.
     wr: Vec<u64>,
-    /// ⟨bias, r⟩ − 2^15·Σ(W·r): the constants of the comparison.
+    /// ⟨bias, r⟩ − 2^15·Σ(W·r), which also undoes the 2^15 that `row` adds to make inputs unsigned.
     constant: F,
     /// SHIFT·Σr, which the fast path adds on both sides.
     shifted: F,

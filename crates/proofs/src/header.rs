@@ -11,6 +11,8 @@ use crate::transcript::Transcript;
 const MAGIC: &[u8; 4] = b"MQH1";
 
 /// The security profile. It is part of the model digest, never of a proof.
+///
+/// Each proof *opens* the weight commitment once, which stays hiding for only `openings` proofs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Profile {
@@ -94,7 +96,7 @@ impl Profile {
         self.openings().is_some()
     }
 
-    /// Returns the opening budget of two headers that differ only in their roots.
+    /// Returns the opening budget for a *link*, a proof that two commitments hold the same weights.
     pub(crate) fn link_openings(self, are_alike: bool) -> Result<u32> {
         self.openings().filter(|_| are_alike).ok_or_else(|| {
             ProofError::model("a link requires two hiding registrations of the same architecture")

@@ -6,24 +6,21 @@
 //! - *Blinding coefficients* extend each row and salts prefix each leaf, so that the opened columns
 //!   and their Merkle paths reveal nothing.
 //!
-//! All Merkle trees are opened at the same random positions. *External* commitments (weights and
-//! hidden inputs) have codewords of length `n_w`. The witness commitment (values, masks and
-//! one-time pads) has length `n_a = n_w / 2^fold`, so external position `q` maps to witness
-//! position `q >> fold`. External masks are fresh for every proof and cannot be part of the
+//! Each proof reveals one encoded column per *query*, so a row needs `queries` blinding
+//! coefficients for each of its `openings`. All Merkle trees are queried at the same positions.
+//! *External* commitments (weights and hidden inputs) have codewords of length `n_w`. The witness
+//! commitment (values, masks and pads) has length `n_w / 2^fold`, so external position `q` maps to
+//! witness position `q >> fold`. External masks are fresh for every proof and cannot be part of the
 //! external trees. Their codewords, of length `n_w`, form subtrees under the witness tree's leaves,
 //! with `2^fold` positions per leaf. Each position is hashed separately so that unqueried positions
 //! stay hidden.
 //!
-//! See docs/design/proofs.md for the construction and its soundness.
+//! `verifier/hiding.rs` argues the soundness. Two alternatives were rejected:
 //!
-//! Two alternatives were rejected.
-//!
-//! Multiplication triples for pad products would commit to about 50 % more elements, and send two
-//! per product instead of two in total.
-//!
-//! A separate Merkle tree for the weights' mask would add a path to every query, and longer witness
-//! codewords would slow the prover. The mask is therefore committed below the witness tree's
-//! leaves.
+//! - Multiplication triples for pad products would commit to about 50 % more elements, and send two
+//!   per product instead of two in total.
+//! - A separate Merkle tree for the weights' mask would add a path to every query, and longer
+//!   witness codewords would slow the prover.
 
 use std::ops::RangeInclusive;
 
@@ -66,8 +63,10 @@ pub const OPENINGS_DEFAULT: u32 = 16;
 /// Layout of the one-time pads that hide messages. Each entry is an element of E, stored as one
 /// base-field value per coordinate.
 ///
-/// The order is: one pad per message element; the product of the pads for each multiplied pair; a
-/// random product and its two factors; the product polynomial's evaluations at the odd points.
+/// To multiply two messages, the verifier needs the product of their pads. The factors are values
+/// of polynomials U and V, and the products of `W = U·V`, whose double degree needs as many values
+/// again, at the *odd points*. The order is: one pad per message element; one product per pair; a
+/// random product and its two factors, which hide U and V; W at the odd points.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PadLayout {
     /// Upper bound on the number of message elements.
@@ -87,7 +86,6 @@ impl PadLayout {
         self.messages + index
     }
 
-    /// Indices of the random factors.
     pub(crate) fn random_factors(&self) -> [usize; 2] {
         [1, 2].map(|offset| self.product(self.pairs.len()) + offset)
     }
@@ -111,12 +109,12 @@ impl PadLayout {
         for level in
             0..log2_ceil(commitment_layout::all_segments(architecture, batch, hides_input).len)
         {
-            next += 2 * level;
+            next += 2 * level; // Each sum-check round sends two elements.
             let [pl, pr, ql, qr] = [0, 1, 2, 3].map(|half| next + half);
             pairs.extend([[pl, qr], [pr, ql], [ql, qr]]);
-            next += 4;
+            next += 4; // The numerators and denominators of a node's left and right children.
             if level == 0 {
-                pairs.push([next, next + 1]);
+                pairs.push([next, next + 1]); // The root's denominator and its inverse.
                 next += 2;
             }
         }
@@ -257,7 +255,7 @@ impl HidingParams {
                     + test_rows(degree)
                     + (degree * pads.len()).div_ceil(1 << log_pad_columns);
                 let deeper = if external.is_empty() { 0 } else { longest - log_length };
-                let rows = columns.total_rows() as u64;
+                let rows = columns.total_rows() as u64; // A query sends them and a Merkle path.
                 let bytes = (security.element_bytes() * (columns.message + tested)) as u64
                     + queries as u64 * (8 * rows + 32 * u64::from(log_length + deeper));
                 let work = rows << log_length >> 2;

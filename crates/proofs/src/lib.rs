@@ -8,10 +8,12 @@
 //! committed vectors fit, but costs and counts that have not been checked against a limit need
 //! `u64`. Overflow checks do not detect bits that a cast or a left shift discards.
 //!
-//! `F` is the base field and `E` the extension field of the challenges. A *claim* asserts the value
-//! of a vector's multilinear extension at a point, and an *opening* proves claims on a commitment.
-//! Committed vectors are *blocks*. The witness's blocks are also called `columns`, which are not
-//! the columns of a commitment's matrix. `hiding.rs` defines the terms of zero-knowledge proofs.
+//! `F` is the base field and `E` the extension field of the random *challenges*. A *claim* asserts
+//! the value of a vector's multilinear extension (`mle.rs`) at a point. A *sum-check* turns a
+//! claimed sum into such claims, and an *opening* proves claims on a *commitment*: the Merkle root
+//! of a matrix whose rows are encoded as *codewords*. The *witness* is the intermediate values of
+//! one run. Committed vectors are *blocks*. The witness's blocks are also called `columns`, which
+//! are not the matrix's columns. `hiding.rs` defines the terms of zero-knowledge (*hiding*) proofs.
 //!
 //! # References
 //!

@@ -1,5 +1,7 @@
-//! Multilinear extensions. A table of 2^n values is a function of n bits, the lowest bit first: coordinate 0
-//! of a point goes with the least significant bit of the index.
+//! Multilinear extensions, which treat a table of 2^n values as a polynomial in n index bits.
+//!
+//! Its value at any point is `Σ eq(point, i)·table[i]`, where `eq` is 1 for equal bit strings and 0
+//! for different ones. Coordinate 0 of a point goes with the least significant bit of the index.
 
 use crate::extension::Extension;
 use crate::simd;

@@ -125,7 +125,7 @@ pub enum OpKind {
     Table,
 }
 
-/// One operation: linear part, requantisation, table.
+/// One operation, whose output is `table[round(linear part · multiplier / 2^shift)]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Op {
     /// The linear part.

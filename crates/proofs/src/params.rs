@@ -163,6 +163,7 @@ impl MatrixLayout {
         let mut order: Vec<usize> = (0..blocks.len()).collect();
         order.sort_by_key(|index| std::cmp::Reverse(blocks[*index].log_size));
         let mut locations = vec![BlockLocation { row: 0, rows: 0, offset: 0 }; blocks.len()];
+        // `used` counts the cells that small blocks occupy in the last row; at 0, a new row starts.
         let (mut rows, mut used) = (0, 0);
         for index in order {
             let block = &blocks[index];
@@ -191,7 +192,7 @@ impl MatrixLayout {
         }
     }
 
-    /// Returns the number of values per row.
+    /// Returns C, the number of values per row.
     #[must_use]
     pub fn columns(&self) -> usize {
         1 << self.log_columns

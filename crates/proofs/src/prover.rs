@@ -1,4 +1,7 @@
-//! The prover. Soundness does not depend on this code.
+//! The prover for networks other than transformers. Soundness does not depend on this code.
+//!
+//! It commits to a run's witness, reduces the run's correctness to claims (`reduce_to_claims`), and
+//! opens the witness and the weights at those claims. `Tamper` lets tests cheat at each step.
 
 mod channel;
 pub(crate) mod circuit;
@@ -304,7 +307,7 @@ impl Prepared {
     ) -> Claims<E> {
         let architecture = &self.header.architecture;
         let columns = commitment_layout::all_columns(architecture, batch, hides_input);
-        let folding = channel.challenge();
+        let folding = channel.challenge(); // `lookup_leaves.rs` explains both challenges.
         let alpha = channel.challenge();
         let (level, depth) = lookup_leaves::level(architecture, trace, batch, folding, alpha);
         let point = gkr::Tree::default().prove(channel, &level, depth);
@@ -324,7 +327,7 @@ impl Prepared {
         }
         claims.tensors.push(self.bind_output(channel, trace, batch));
         for (tensor, point, value) in claims.tensors {
-            // A public input is evaluated by the verifier.
+            // Tensor 0 is the input. A public one has no block, because the verifier evaluates it.
             let name = tensor.checked_sub(1).map_or(Column::Input, Column::Output);
             if let Some(block) = columns.iter().position(|(column, _)| *column == name) {
                 column_claims.push(Claim { block, point, value });

@@ -1,8 +1,9 @@
 //! The verifier. It never panics, uses no `unsafe`, and reads only field elements and hashes from
 //! the proof. Operations, sizes and query counts come from the registered header and batch size.
 //!
-//! Memory is bounded by the statement size plus one row of the commitments. Time is bounded by the
-//! same plus the tables.
+//! It reads the witness's root, reduces the statement to claims on the witness and the weights
+//! (`reduce_to_claims`), and checks an opening of each. Memory is bounded by the statement size
+//! plus one row of the commitments. Time is bounded by the same plus the tables.
 
 mod channel;
 pub(crate) mod circuit;
@@ -145,7 +146,7 @@ struct OpeningClaims<E, V> {
     weights: Vec<Claim<E, V>>,
 }
 
-/// Claims left by the sum-checks, including tensor claims not yet mapped to witness columns.
+/// Claims left by the sum-checks. `tensors` has those without a block yet: (tensor, point, value).
 struct ReducedClaims<E, V> {
     found: OpeningClaims<E, V>,
     tensors: Vec<(usize, Vec<E>, V)>,
@@ -187,7 +188,7 @@ fn reduce_to_claims<E: Extension, C: Channel<E>>(
     output: &[i16],
 ) -> Result<ReducedClaims<E, C::Value>> {
     let architecture = &header.architecture;
-    let folding = channel.challenge();
+    let folding = channel.challenge(); // `prover/lookup_leaves.rs` explains both challenges.
     let alpha = channel.challenge();
     let segments = commitment_layout::all_segments(architecture, batch, hides_input);
     let leaves = gkr::verify(channel, commitment_layout::log2_ceil(segments.len))?;

@@ -1,4 +1,7 @@
 //! Expands an expression at a point into public values, committed evaluations and products.
+//!
+//! Prover and verifier both do this. The committed evaluations, or *terms*, are proved together at
+//! the end, and each product by a sum-check. `packing.rs` defines a tensor's pieces and spans.
 
 use super::expression::{Expr, Index, Node, Point, Product};
 use super::packing::Piece;
@@ -15,7 +18,7 @@ pub(crate) struct Term<E> {
     pub(crate) coefficient: E,
 }
 
-/// Evaluates terms' weights on the committed vector, as multilinear polynomials, at one point.
+/// A term is a weighted sum of committed cells. This evaluates those weights' extension at `point`.
 pub(crate) struct TermWeights<'a, E> {
     point: &'a [E],
     /// Tables of eq over the coordinates from each index up to `SPLIT`, and over those after it.

@@ -1,7 +1,9 @@
 //! Lookup tables, and the batches in which lookups are proved.
 //!
-//! Each batch is a separate LogUp argument for one table. Its size bounds both the prover's memory
-//! and the soundness error.
+//! Each batch is a separate LogUp argument for one table: each lookup and table row is a fraction,
+//! or *leaf*, and a row's is weighted by its *multiplicity*, the number of lookups that find it.
+//! If the leaves sum to zero for the random `alpha` (α), all lookups are in the table. A batch's
+//! size bounds the prover's memory and the soundness error. `packing.rs` cuts tensors into pieces.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -106,7 +108,7 @@ impl Batch {
         Self { table, parts, multiplicities: [first, first + 1], len: 1 << log_size }
     }
 
-    /// Returns the depth of the fraction tree.
+    /// Returns the depth of the binary tree in which `prover/gkr.rs` adds up the leaves.
     pub(crate) fn depth(&self) -> usize {
         log2_ceil(self.len)
     }
@@ -133,7 +135,7 @@ impl Batch {
                 point: low.to_vec(),
                 coefficient: -(weight * factor),
             };
-            denominator.0 += weight * (alpha - E::ONE);
+            denominator.0 += weight * (alpha - E::ONE); // Replaces the 1 of unused leaves with α.
             if let Some((tensors, piece)) = &part.cells {
                 numerator.0 += weight;
                 let columns = tensors.iter().zip(&powers);

@@ -43,7 +43,7 @@ impl PublicFactor {
     }
 }
 
-/// Computes the sum of eq(point, i) over i < `bound`.
+/// Computes the sum of `eq(point, i)` over `i < bound`. `lower` is that sum for the bits so far.
 fn prefix<E: Extension>(point: &[E], bound: usize) -> E {
     if bound >> point.len() != 0 {
         return E::ONE;

@@ -3,7 +3,7 @@
 use super::{Architecture, OpKind, Weights};
 use crate::error::{ProofError, Result};
 
-/// Accumulators times multipliers stay below this, well below p/2.
+/// Accumulators times multipliers stay below this, so that they cannot wrap modulo the field's p.
 const PRODUCT_MAX: i128 = 1 << 62;
 
 /// Checks that weights fit the architecture and that no accumulator can wrap or leave its table, for any
@@ -31,7 +31,7 @@ pub fn check_bounds(architecture: &Architecture, weights: &Weights) -> Result<()
     Ok(())
 }
 
-/// `B_c`: the largest magnitude that each channel's accumulator can have.
+/// Returns the largest magnitude that each channel's accumulator can have.
 fn channel_bounds(architecture: &Architecture, weights: &Weights, index: usize) -> Vec<i128> {
     let (op, op_weights) = (&architecture.ops[index], &weights[index]);
     let largest = i128::from(architecture.tensors[op.input].magnitude());
@@ -67,6 +67,7 @@ fn channel_bounds(architecture: &Architecture, weights: &Weights, index: usize) 
     }
 }
 
+/// Checks that `q = (acc·multiplier + half) >> shift` is in the table for any `|acc| ≤ bound`.
 fn check_channel(
     architecture: &Architecture,
     index: usize,

@@ -1,7 +1,8 @@
 //! Committing to a matrix: encode every row, hash every column, Merkle tree over the columns.
 //!
-//! Ligero (Ames, Hazay, Ishai, Venkitasubramaniam 2017) in the tensor form of Brakedown (Golovnev, Lee,
-//! Setty, Thaler, Wahby 2021): hashing only, no set-up.
+//! This is Ligero in the tensor form of Brakedown. Encoding is linear, so a few revealed columns
+//! can check any combination of rows that the prover sends. A row's *message* is its values and, if
+//! hiding, random blinding coefficients. `crate::hiding` explains those, masks, pads and salts.
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -1,9 +1,10 @@
 //! Proves the lookup argument Σ 1/(α − value) − Σ multiplicity/(α − entry) = 0.
 //!
-//! This is LogUp (Haböck 2022) with GKR (Papini, Haböck 2023). A tree of fractions is proved layer
-//! by layer from the root, with p = p_l·q_r + p_r·q_l and q = q_l·q_r. The eq factor is kept out of
-//! the round polynomials (Gruen 2024), so each round sends two elements. Padding leaves are the
-//! fraction 0/1.
+//! The sum is zero for a random α only if every value is a table entry; a multiplicity counts an
+//! entry's uses (LogUp, Haböck 2022). The fractions p/q, padded with 0/1, are the leaves of a tree
+//! that adds them: `p = pl·qr + pr·ql` and `q = ql·qr`. From the root down, a sum-check reduces the
+//! claim on a level's `p + λ·q`, for a random λ, to one on its children (Papini, Haböck 2023). The
+//! eq factor is kept out of the rounds (Gruen 2024), so each sends only `at_0` and `leading`.
 //!
 //! The leaves are cut into at most 128 blocks. The levels and rounds within a block run on eight
 //! blocks at once, one per SIMD lane. The few above them use scalar code.

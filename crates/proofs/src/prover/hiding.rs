@@ -1,5 +1,5 @@
 //! The hiding prover. Messages are masked with one-time pads, and a single linear test proves all
-//! resulting equations on the pads. See docs/design/proofs.md.
+//! resulting equations on the pads. `crate::hiding` defines these terms and external commitments.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -127,7 +127,7 @@ pub(super) fn run_protocol<E: Extension>(
         committed.open(&mut channel, claims, masks);
     }
     send_factors(&mut channel, &plan.pads, &secrets.pads);
-    // The challenge that combines the equations; the functional below draws it again.
+    // This challenge merges all equations into `functional · pads = target`, and is redrawn below.
     let _: E = channel.challenge();
     // This only fails on malformed messages, in which case the proof is invalid anyway.
     let (mut functional, target) = functional(&channel.proof).unwrap_or_default();

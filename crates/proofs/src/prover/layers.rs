@@ -1,7 +1,9 @@
 //! Reduces a claim on an operation's output to claims on its weights and inputs.
 //!
-//! Matrix products use Thaler's sum-check (2013), so accumulators are never committed. Convolutions
-//! apply it to virtual patches, followed by a small sum-check over the image.
+//! An output is a sum over k of `input(k)·weight(k)`. A sum-check (Thaler 2013) turns it into a
+//! claim on each factor, so accumulators are never committed. A convolution's inputs are the cells
+//! under its kernel, which a second sum-check traces to the image. A point lists the last axis's
+//! coordinates first and the batch's last. `verifier/layers.rs` checks the same steps.
 
 use rayon::prelude::*;
 

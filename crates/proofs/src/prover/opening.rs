@@ -1,4 +1,4 @@
-//! Opens many claims on one matrix with one combination of its rows.
+//! Opens many claims on one matrix with one combination of its rows (see `evaluation_claims.rs`).
 
 use super::channel::Channel;
 use super::commit::{Commitment, LigeroCommitment};

@@ -1,5 +1,7 @@
-//! Sum-check provers (Lund, Fortnow, Karloff, Nisan 1992). A round sends g(0) and the leading coefficient;
-//! g(1) follows from the claim, so a wrong sum cannot be sent at all, only a wrong claim at the end.
+//! Sum-check provers (Lund, Fortnow, Karloff, Nisan 1992).
+//!
+//! Each round leaves one index bit x free, which makes the sum a quadratic g(x), and then fixes x
+//! to a challenge. It sends g(0) and the leading coefficient; g(1) is the claim minus g(0).
 
 use rayon::prelude::*;
 

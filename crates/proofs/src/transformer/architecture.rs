@@ -34,6 +34,7 @@ const JSON_BYTES_MAX: usize = 1 << 18;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Output {
+    /// A decoder's next tokens. The others are an encoder's summed rows and its first row.
     Tokens,
     Sum,
     First,
@@ -48,7 +49,7 @@ pub(super) enum Activation {
     Relu,
 }
 
-/// The public constants of one block.
+/// The public constants of one block. An operation divides its result by `2^shift` and rounds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Layer {
@@ -65,7 +66,8 @@ pub(super) struct Layer {
     pub(super) down_shift: i32,
 }
 
-/// A transformer without its weights. The order of the fields is part of the model digest.
+/// A transformer without its weights. The order of the fields is part of the model digest, and
+/// docs/reference/transformer-model.md defines them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Architecture {

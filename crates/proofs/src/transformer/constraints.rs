@@ -2,7 +2,8 @@
 //!
 //! Activations and exponentials are table lookups. Rounding, division, square roots and the argmax
 //! are checked through bounded remainders. In the softmax, a visible key must attain the claimed
-//! maximum, because an inflated maximum would let the prover zero out keys.
+//! maximum, because an inflated maximum would let the prover zero out keys. A *tile* is up to
+//! `TILE` token positions, a *site* an operation on a tile, and a *wire* a value that it commits.
 
 mod attention;
 mod builder;
@@ -137,7 +138,8 @@ impl Builder<'_> {
             rows.contract(&self.parameter(head, &[self.axes.width, token]), &[self.axes.width]);
         let maximum = self.signed((site, "maximum"), &[row], LOGIT_BITS).expr();
         let margin = self.unsigned((site, "margin"), &[token, row], LOGIT_BITS);
-        // The chosen token must beat lower indices strictly, so ties go to the lowest index.
+        // An unsigned margin puts each logit at or below the maximum, which the chosen token must
+        // attain. It must beat lower indices by at least 1, so ties go to the lowest index.
         let earlier = |chosen: &u32| Expr::public(PublicFactor::Prefix(token, *chosen as usize));
         let earlier = Expr::stack(row, tokens.iter().map(earlier));
         self.require(

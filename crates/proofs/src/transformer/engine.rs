@@ -1,4 +1,7 @@
 //! Runs a transformer in integer arithmetic. Generation and witness generation share this code.
+//!
+//! It works on *tiles* of up to `TILE` positions. A *site* names an operation on a tile, so that a
+//! proof can record its values. `residual::<N>` takes inputs of N bytes; gated products need 4.
 
 mod attention;
 mod operations;

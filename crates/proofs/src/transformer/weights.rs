@@ -37,7 +37,7 @@ impl TensorSpec {
         self.shape.iter().product()
     }
 
-    /// Returns the number of signed 16-bit limbs in which a value is committed.
+    /// Returns the number of signed base-2^16 digits, or *limbs*, in which a value is committed.
     fn limbs(&self) -> usize {
         self.log_magnitude.map_or(1, |log| (log + 2).div_ceil(16))
     }

@@ -10,7 +10,7 @@ use super::statement::Statement;
 use super::wire::Wire;
 use crate::error::{ProofError, Result};
 
-/// The limbs of all wires.
+/// The values of all *wires* (named intermediate tensors), split into 16-bit digits, or *limbs*.
 pub(super) struct Witness {
     pub(super) wires: HashMap<Wire, Ranged>,
     tensors: Vec<OnceLock<Vec<i16>>>,

@@ -1,4 +1,6 @@
-//! A channel that counts a protocol's messages and products, to lay out a hiding proof's pads.
+//! A channel that runs the verifier without a proof, to count its messages and their products.
+//!
+//! A hiding proof must commit beforehand to a random *pad* per element, and to their products.
 
 use std::ops::{Add, Sub};
 

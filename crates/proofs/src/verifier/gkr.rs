@@ -11,11 +11,8 @@ use crate::extension::Extension;
 
 /// Claimed evaluations of the leaf numerators and denominators at a point.
 pub(crate) struct Leaves<E, V> {
-    /// The numerator.
     pub(crate) p: V,
-    /// The denominator.
     pub(crate) q: V,
-    /// The point.
     pub(crate) point: Vec<E>,
 }
 

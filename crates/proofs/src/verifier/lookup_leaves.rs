@@ -38,7 +38,7 @@ pub(crate) fn check<E: Extension, C: Channel<E>>(
     for (segment, log, first) in &segments.parts {
         let (low, high) = leaves.point.split_at(*log);
         let weight = mle::eq_index(high, first >> log);
-        covered += weight;
+        covered += weight; // The weights of all leaves, including the padding, sum to 1.
         let (p, q) = match segment {
             Segment::TableLookups(op) => {
                 let tag = E::from_i64(architecture.ops()[*op].table as i64 + 1);

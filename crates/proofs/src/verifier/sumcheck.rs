@@ -1,5 +1,5 @@
-//! Sum-check verifiers. The number of rounds comes from the layout; a round polynomial has degree 2 by its
-//! encoding.
+//! Sum-check verifiers. A round replaces the claim `g(0) + g(1)`, for a quadratic g from the
+//! prover, with `g(x)` at a random x. The caller must check the last claim, which no round does.
 
 use super::channel::{Channel, Value};
 use crate::error::{ProofError, Result};

@@ -1,7 +1,9 @@
 //! Reduces linear claims on a packed vector to one evaluation, with one sum-check.
 //!
-//! The sum-check never tabulates a field element per cell. Its first rounds work on each term's
-//! combination of short rows. After them, the vector and the weights are small enough to tabulate.
+//! A linear claim is a sum of *terms*, each an evaluation of an aligned range of cells. A random
+//! combination of the claims is thus one weighted sum of all cells. To avoid a field element per
+//! cell, the first rounds work on each term's cells combined into one row of `ROW` values. After
+//! them, the vector and the weights are small enough to tabulate.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Proves one lookup batch or constraint, leaving linear claims on the commitments.
+//! Proves one lookup batch or constraint. This mirrors `Reduction` in `verifier/circuit.rs`.
 
 use super::{Assignment, batching, binding};
 use crate::circuit::Task;
@@ -50,6 +50,7 @@ pub(super) fn prove<E: Extension>(
     claims
 }
 
+/// Replaces each product by sum-check with its operands, until only committed terms remain.
 fn reduce<E: Extension>(
     assignment: &Assignment<'_>,
     channel: &mut Channel<'_, E>,
@@ -103,7 +104,7 @@ pub(super) fn multiplicities(
     [0, MULTIPLICITY_BITS].map(|shift| counts.iter().map(|count| limb(count >> shift)).collect())
 }
 
-/// Computes the leaves that [`Batch::leaves_at`] describes.
+/// Computes the numerators `p` and denominators `q` that [`Batch::leaves_at`] describes.
 fn fill_leaves<E: Extension>(
     Level { p, q }: &mut Level<E>,
     batch: &Batch,

@@ -1,4 +1,4 @@
-//! Declares range-checked witness values and collects constraints on them.
+//! Declares range-checked witness values, named by *wires*, and collects constraints on them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -59,7 +59,7 @@ fn indices(axes: &[Axis]) -> Vec<Index> {
 pub(super) struct Axes {
     pub(super) width: Axis,
     pub(super) hidden: Axis,
-    /// A head's channels are `pair + half · pair.size`.
+    /// A head's channels are `pair + half · pair.size`. RoPE rotates a pair's two halves together.
     pub(super) pair: Axis,
     pub(super) half: Axis,
     /// The query heads that share a key head.

@@ -1,4 +1,4 @@
-//! Constraints of the row-wise operations.
+//! Constraints of the row-wise operations. A *site* is one operation on a run of token positions.
 //!
 //! Every committed value is range-checked, and every equation stays strictly between −p and p (see
 //! `tests/magnitudes.rs`). It therefore holds over the integers, where it has only one solution.
@@ -99,6 +99,7 @@ impl Builder<'_> {
         activation
     }
 
+    /// Constrains `centered·⌊NORM_NUMERATOR / (root + 1)⌋`, where `root = ⌊√(Σ centered² + ε)⌋`.
     pub(super) fn norm(&mut self, site: Site, inputs: &Expr, epsilon: i64) -> Expr {
         let (width, row) = (self.axes.width, [self.position(site.tile)]);
         let mut centered = inputs.clone();
@@ -152,7 +153,7 @@ impl Builder<'_> {
             let entries = |(part, sign): (usize, i64)| {
                 rotation.iter().map(|pair| F::from_i64(sign * pair[part])).collect::<Vec<_>>()
             };
-            [(0, 1), (1, -1), (1, 1), (0, 1)].map(entries).concat()
+            [(0, 1), (1, -1), (1, 1), (0, 1)].map(entries).concat() // cos, −sin, sin, cos
         };
         let entry = self.public_tensors.entry(("rotation", site.tile));
         let values =

@@ -1,4 +1,4 @@
-//! Attention over a key/value cache.
+//! Attention over a key/value cache. `commit` and `advise` record values if a proof is being made.
 
 use rayon::prelude::*;
 
@@ -121,7 +121,8 @@ impl Pass<'_> {
     }
 
     /// Turns rows of `slots` query–key products into unnormalised attention weights, by looking up
-    /// each score's distance below its row's maximum. See `constraints/attention.rs` for the wires.
+    /// each score's distance below its row's maximum. That is `index + EXCESS_UNIT·excess`, where
+    /// `excess` moves large distances into the table's zeros. See `constraints/attention.rs`.
     fn softmax(
         &self,
         site: Site,
