@@ -19,7 +19,7 @@ pub struct Account {
     others: BTreeSet<(u64, usize)>,
     /// Total spendable credits of the queued processes.
     spendable: u64,
-    /// Bid quality multiplier last set by the parent, in ppm.
+    /// The factor by which the auction multiplies this account's bids, in ppm. The engine sets it.
     pub quality_ppm: u64,
     /// Weight of the current bid, in ppm of `quality_ppm`.
     pub weight_ppm: u64,
@@ -104,12 +104,12 @@ pub fn weighted_quality_ppm(quality_ppm: u64, weight_ppm: u64) -> u64 {
     u64::try_from(weighted / u128::from(PPM)).unwrap_or(u64::MAX).max(QUALITY_PPM_MIN)
 }
 
-/// Inputs to the bid calculation.
+/// Inputs to the bid calculation. The *head* process is the account's next to run.
 #[derive(Clone, Copy, Debug)]
 pub struct BidInputs {
     /// Explicit bid, ppm.
     pub explicit_ppm: Option<u64>,
-    /// Current urgency of the process at the head of the run queue, in thousandths.
+    /// The factor by which the head process scales its automatic bid, in thousandths.
     pub urgency_millis: u32,
     /// Configured urgency of the head process, before any change by the guest, in thousandths.
     pub base_urgency_millis: u32,

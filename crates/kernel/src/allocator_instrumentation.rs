@@ -1,4 +1,4 @@
-//! Instruments a module's allocator to count freed bytes for the erasure tax (tier T1).
+//! Instruments a module's allocator to count freed bytes for the erasure tax.
 //!
 //! [`rewrite`] finds `free`, `realloc` and their variants through the exports or the name section,
 //! and makes each add the freed size to a new mutable global. It adds no host calls or functions

@@ -16,7 +16,7 @@ use crate::shared_words::SharedWords;
 
 /// Number of job slots. Slot 0 stands for system tasks.
 pub const JOB_SLOTS: usize = 4_096;
-/// Each CPU's draws use the PRF key of this cell number plus the CPU's. Real cells have lower ones.
+/// Each CPU's random draws use the key of this cell number plus the CPU's. Real cells' are lower.
 pub const CPU_CELL_BASE: u32 = 1 << 31;
 
 mod settings {
@@ -168,7 +168,7 @@ impl SchedulerMaps {
         self.settings.word(settings::GENERATION).fetch_add(1, SeqCst);
     }
 
-    /// Turns a job's tasks into system tasks for good. Its counters stay readable.
+    /// Turns a job's tasks into system tasks, which do not bid, for good. Its counters stay.
     pub fn release(&self, slot: usize) {
         self.job(slot, job::IS_REGISTERED).store(0, SeqCst);
         self.settings.word(settings::GENERATION).fetch_add(1, SeqCst);

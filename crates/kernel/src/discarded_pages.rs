@@ -57,12 +57,10 @@ impl DiscardedPages {
         cleared
     }
 
-    /// Returns the number of discarded pages.
     pub(crate) fn pages(&self) -> u64 {
         self.pages
     }
 
-    /// Returns whether a scan is due.
     pub(crate) fn is_due(&self, now_ns: u64) -> bool {
         self.pages > 0 && now_ns >= self.next_scan_ns
     }

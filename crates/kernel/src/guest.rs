@@ -96,16 +96,18 @@ pub struct GuestState {
     fuel_left: u64,
     /// Fuel left when this quantum began.
     quantum_start: u64,
-    /// The yield interval in force.
+    /// The fuel after which Wasmtime next yields: what remained of the quantum when it was set.
     interval: u64,
     generation_seen: u64,
+    /// Fuel that host calls have cost, and that the hook has yet to take from the store.
     host_fuel: u64,
+    /// The bytes of the latest growth, which are rolled back if its allocation then fails.
     last_growth: u64,
     /// Combined size of linear memory and the exception heap, in bytes.
     memory_bytes: u64,
     growth_denied: Option<GrowthDenial>,
     memory: Option<Memory>,
-    /// The memory that host calls use.
+    /// The export named `memory`, which host calls use. Billing accepts any exported memory.
     named_memory: Option<Memory>,
     /// The freed-bytes counter added by allocator instrumentation, if any.
     freed_counter: Option<Global>,

@@ -45,7 +45,7 @@ pub struct OrderConfig {
 /// Energy prepaid for an inference at one verification tier.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 pub struct TierCost {
-    /// Verification tier: 0, 3 or 4.
+    /// Verification tier: 0 trusts the node, 3 adds a proof, and 4 also hides the weights.
     pub tier: i32,
     /// Fixed energy per call, in µJ.
     pub fixed_uj: u64,

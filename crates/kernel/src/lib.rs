@@ -1,9 +1,14 @@
 //! Maxwell's kernel: metered wasmtime sandboxes, auction-based CPU scheduling and per-process
 //! billing.
 //!
-//! Each [cell] is an operating-system process that runs guests on one core. Its decisions depend
+//! Each cell is an operating-system process that runs guests on one core. Its decisions depend
 //! only on its control messages, clock and seed, so in deterministic mode the same inputs give the
 //! same schedule, bills and guest output.
+//!
+//! The *parent* is the engine's process, and a *tree* is a native command with its descendants.
+//! *Fuel* counts a guest's work, and a *quantum* is the fuel between two yields. A purse keeps a
+//! *runway* of one second's rent, and locks a *bond* for the erasure tax. A price of 1,000,000 ppm
+//! is one credit per microjoule, and an account's *quality* multiplies its bids in the auction.
 
 #![deny(unsafe_code)]
 

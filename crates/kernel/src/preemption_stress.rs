@@ -65,7 +65,6 @@ pub(crate) struct Guest {
     pause: PauseSlot,
 }
 
-/// Why a slice ended.
 pub(crate) enum SliceOutcome {
     Interrupted,
     Blocked,

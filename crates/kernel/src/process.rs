@@ -102,7 +102,7 @@ pub struct Process {
     pub generation: u32,
     /// Scheduling state.
     pub state: ProcessState,
-    /// Whether the process has a pause reserve and could not afford its next slice.
+    /// Whether it cannot afford a slice but has a *pause reserve*, which pays rent while it waits.
     pub is_paused: bool,
     /// Usage counters.
     pub meters: UsageCounters,

@@ -19,6 +19,7 @@ pub struct RentMeter {
     last_ns: u64,
     resident_bytes: u64,
     resident_bytes_max: u64,
+    /// Rent that is accrued but below one credit, in units of `1 / DENOMINATOR` credits.
     carry: u128,
     byte_ns: u128,
 }

@@ -30,6 +30,7 @@ pub struct TimerWheel {
     levels: Vec<Vec<Vec<Timer>>>,
     /// The earliest expiry in each slot of each level, or `u64::MAX` if the slot is empty.
     earliest_ns: Vec<[u64; SLOTS]>,
+    /// Timers whose tick has been reached, and that only wait for their exact time.
     due: Vec<Timer>,
     len: usize,
     /// The next expiry. It is exact, so that an idle cell does not wake up only to cascade timers.

@@ -24,7 +24,6 @@ pub(super) enum SizeSource {
     Block,
 }
 
-/// The role of an allocator function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     /// Frees the block at its first parameter.
@@ -108,7 +107,7 @@ fn rust_name(name: &str) -> Option<&str> {
 #[derive(Debug, Default)]
 pub(super) struct ModuleScan<'a> {
     types: Vec<FuncType>,
-    /// Functions imported.
+    /// The number of imported functions, whose indices precede those of the defined ones.
     imported: u32,
     /// Types of the functions defined.
     functions: Vec<u32>,
@@ -135,7 +134,6 @@ pub(super) struct Plan {
     pub(super) image: Range<u64>,
 }
 
-/// Scans a module for allocator functions and data segments.
 pub(super) fn scan_module(wasm: &[u8]) -> Result<ModuleScan<'_>> {
     let mut scan = ModuleScan { image: Some(0..0), ..ModuleScan::default() };
     let mut next_body = 0;
@@ -296,7 +294,6 @@ impl<'a> ModuleScan<'a> {
         self.bodies.get(&index)
     }
 
-    /// Functions imported.
     pub(super) fn imported(&self) -> u32 {
         self.imported
     }

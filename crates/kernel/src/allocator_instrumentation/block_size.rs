@@ -31,16 +31,15 @@ pub(super) struct Locals {
     pub(super) pointer: u32,
     /// Receives the size, or 0 if there is no plausible one.
     pub(super) size: u32,
-    /// Scratch local.
     pub(super) scratch: u32,
 }
 
 impl Layout {
     /// Identifies an allocator by how its `free` or `realloc` decodes the block header.
     pub(super) fn detect(body: &FunctionBody<'_>) -> Option<Self> {
-        let mut loaded = false;
+        let mut loaded = false; // Whether the operators just seen began with a 32-bit load.
         let mut constant = None;
-        let mut wide = false;
+        let mut wide = false; // Whether any 64-bit load, as of Zig's header, has been seen.
         for operator in body.get_operators_reader().ok()? {
             match (operator.ok()?, constant) {
                 // A load, an optional `local.tee`, then `& -8` masks off dlmalloc's flag bits.

@@ -12,7 +12,6 @@ type Result<T> = std::result::Result<T, BinaryReaderError>;
 const LOCALS_MAX: u32 = 49_000;
 const ADDED_I32: u32 = 6;
 
-/// Module-wide parameters of the instrumentation.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Instrumentation {
     /// Global index of the freed-bytes counter.

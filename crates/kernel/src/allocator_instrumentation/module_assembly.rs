@@ -28,9 +28,9 @@ pub(super) fn assemble(
     plan: &Plan,
 ) -> Result<InstrumentedModule> {
     let mut module = Module::new();
-    let mut added = [(GLOBAL, false), (EXPORT, false)];
+    let mut added = [(GLOBAL, false), (EXPORT, false)]; // Whether each has been written yet.
     let mut counted = Vec::new();
-    let empty: &[u8] = &[0];
+    let empty: &[u8] = &[0]; // Stands in for a missing section, inserted where `ORDER` requires.
     for payload in Parser::new(0).parse_all(wasm) {
         let payload = payload?;
         let Some((id, range)) = payload.as_section() else { continue };

@@ -15,7 +15,6 @@ const OPERATION_BYTES: i32 = 128;
 /// Number of added globals: the byte count since the last preemption point, then three operands.
 pub(super) const GLOBALS: u32 = 4;
 
-/// A bulk memory operation.
 #[derive(Clone, Copy)]
 pub(super) enum BulkOp {
     /// `memory.fill`

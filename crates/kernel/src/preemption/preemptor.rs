@@ -39,7 +39,7 @@ pub(super) struct PreemptState {
     is_expired: AtomicBool,
     /// Whether the guest is in a host call that invokes the call hook on return.
     in_host: AtomicBool,
-    /// The running guest's trampoline.
+    /// The running guest's trampoline, through which the signal handler makes it call the host.
     trampoline: AtomicPtr<OnceLock<Trampoline>>,
     /// Raw handle of this thread's timer; 0 until it is created.
     timer: AtomicUsize,
@@ -117,12 +117,10 @@ impl PreemptState {
     }
 }
 
-/// Calls `work` with this thread's preemption state.
 pub(super) fn with<R>(work: impl FnOnce(&PreemptState) -> R) -> R {
     STATE.with(work)
 }
 
-/// Records that the guest entered a host call.
 pub(crate) fn enter_host() {
     with(|state| state.in_host.store(true, Relaxed));
 }

@@ -62,7 +62,6 @@ impl Timer {
         )))
     }
 
-    /// Returns the raw timer handle.
     pub(super) fn as_raw(&self) -> usize {
         self.0
     }

@@ -25,7 +25,7 @@ pub struct CoreClaim {
     pub is_frozen: bool,
     /// Whether it has won more time than it can use, and therefore stays out of the auction.
     pub is_saturated: bool,
-    /// The mean price of the wins that paid for its last turn, in ppm.
+    /// The mean price of the auction wins that paid for its last turn on a core, in ppm.
     pub won_price_ppm: u64,
     /// The price of the CPU time that it is using, in ppm; 0 means the lowest price.
     pub price_ppm: u64,

@@ -107,7 +107,7 @@ impl KernelJob {
         budget.saturating_sub(self.unbilled.cost)
     }
 
-    /// Returns the value of the scheduler's cost counter at which `budget` is spent.
+    /// Returns the value of the scheduler's cost counter at which `budget` is spent and it stops.
     #[must_use]
     pub fn allowance(&self, budget: u64) -> u64 {
         self.usage.cost.wrapping_add(self.unspent(budget).min(ALLOWANCE_MAX))

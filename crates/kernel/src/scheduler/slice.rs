@@ -28,7 +28,6 @@ const STEAL_CHECK_NS_MAX: u64 = 1_000_000;
 /// Host calls that took longer than this in a slice may have waited for a disk.
 const IO_WAIT_NS_MIN: u64 = 20_000;
 
-/// Why a slice ended.
 pub(super) enum SliceEnd {
     /// The guest terminated.
     Ended(GuestResult),

@@ -121,7 +121,6 @@ impl Cell {
         self.send_chunked(report);
     }
 
-    /// Returns whether any process is blocked on stdio.
     pub(super) fn has_stdio_waiters(&self) -> bool {
         !self.stdio.full.is_empty() || !self.stdio.readers.is_empty()
     }

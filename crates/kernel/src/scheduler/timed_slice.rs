@@ -1,4 +1,7 @@
 //! Slices under timed metering: a guest runs until it blocks or a timer preempts it.
+//!
+//! A *win* of the auction earns a little CPU time. A busy guest saves up wins for one long slice,
+//! which keeps its caches warm. A *short task*, one that just started or woke, should not wait.
 
 use std::task::Poll;
 

@@ -75,6 +75,7 @@ impl Cell {
         let (is_awake, used_ns) = (tree.find_threads(), tree.sample());
         let claim = &mut tree.claim;
         let elapsed_ns = now.saturating_sub(std::mem::replace(&mut claim.polled_ns, now));
+        // Linux reports CPU time late, so `unseen_ns` keeps what may be used but is not yet billed.
         let possible_ns = (elapsed_ns + REPORT_DELAY_NS) * claim.affinity.len() as u64;
         let cores = claim.held.len() as u64;
         claim.unseen_ns = (claim.unseen_ns + elapsed_ns * cores)

@@ -200,7 +200,6 @@ fn open_directory(path: &Path) -> io::Result<Dir> {
     OpenOptions::new().read(true).custom_flags(flags).open(path).map(Dir::from_std_file)
 }
 
-/// A process's disk write quota.
 #[derive(Debug)]
 pub(super) struct DiskQuota {
     written_bytes: u64,

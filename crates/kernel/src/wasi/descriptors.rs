@@ -53,7 +53,6 @@ impl Directory {
 /// Number of stdio descriptors.
 const STREAMS: usize = 3;
 
-/// A process's open descriptors.
 pub(super) struct Descriptors {
     slots: Vec<Option<Descriptor>>,
     open: usize,
@@ -101,7 +100,6 @@ impl Descriptors {
         }
     }
 
-    /// Iterates over the open directories.
     pub(super) fn directories_mut(&mut self) -> impl Iterator<Item = &mut Directory> {
         self.slots.iter_mut().flatten().filter_map(|descriptor| match descriptor {
             Descriptor::Directory(directory) => Some(directory),

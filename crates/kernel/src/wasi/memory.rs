@@ -35,7 +35,6 @@ impl<'a> GuestMemory<'a> {
         Self { bytes, moved_bytes: 0 }
     }
 
-    /// Bytes moved between guest and host so far.
     pub(super) fn moved_bytes(&self) -> u64 {
         self.moved_bytes
     }
@@ -68,7 +67,6 @@ impl<'a> GuestMemory<'a> {
         Ok(&mut self.bytes[range])
     }
 
-    /// Copies `N` bytes from the guest.
     pub(super) fn read<const N: usize>(&mut self, pointer: u32) -> Result<[u8; N], Errno> {
         let start = pointer as usize;
         let rest = self.bytes.get(start..).ok_or(Errno::Fault)?;
@@ -77,7 +75,6 @@ impl<'a> GuestMemory<'a> {
         Ok(bytes)
     }
 
-    /// Copies `bytes` to the guest.
     pub(super) fn write(&mut self, pointer: u32, bytes: &[u8]) -> Result<(), Errno> {
         let start = pointer as usize;
         let end = start.checked_add(bytes.len()).ok_or(Errno::Fault)?;
@@ -141,7 +138,6 @@ impl<'a> GuestMemory<'a> {
 }
 
 impl Vectors {
-    /// Returns the number of buffers.
     pub(super) fn count(self) -> u32 {
         self.count
     }

@@ -210,7 +210,6 @@ pub(super) fn path_filestat_get(
     memory.write(result, &FileStat::new(&metadata, synthetic_inode).encode())
 }
 
-/// `path_filestat_set_times`' times and flags.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimesRequest {
     pub(super) lookup: u32,

@@ -27,7 +27,7 @@ const CLOCK_ABSOLUTE: u16 = 1 << 0;
 /// `eventrwflags`: the stream has reached EOF.
 const HANGUP: u16 = 1 << 0;
 
-/// Arguments of `poll_oneoff`.
+/// Arguments of `poll_oneoff`. All but `count` are pointers into the guest's memory.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PollRequest {
     pub(super) subscriptions: u32,

@@ -19,12 +19,10 @@ pub(super) async fn await_input<T: WasiView>(caller: &mut Caller<'_, T>, fd: u32
     await_while(caller, Pause::Input { guest_ns: u64::MAX }, must_wait).await;
 }
 
-/// Whether a descriptor is one of the two output streams.
 pub(super) fn is_output<T: WasiView>(caller: &mut Caller<'_, T>, fd: u32) -> bool {
     matches!(caller.data_mut().wasi().descriptors.get(fd), Ok(Descriptor::Output(_)))
 }
 
-/// Waits until the output queue has space.
 pub(super) async fn await_output_space<T: WasiView>(caller: &mut Caller<'_, T>) {
     await_while(caller, Pause::OutputFull, |wasi| wasi.output.is_full()).await;
 }
