@@ -1,4 +1,4 @@
-//! Auction state: bidder registration, bid updates and maintenance of race keys.
+//! Auction state: bidders, their bids and their clocks. `lib.rs` defines the terms.
 //!
 //! Rates have no lower limit, because clamping them would let a winner's bid affect its own price.
 //! Virtual time has 96 bits, because 64 would make prices inaccurate among a million bidders.
@@ -89,7 +89,7 @@ pub struct Auction {
     /// Virtual time in the upper 96 bits (64-bit ticks, 32-bit fraction), zero below.
     now: u128,
     scale: TickScale,
-    /// Bidders whose clocks expire before the horizon.
+    /// Bidders whose clocks expire before the *horizon*, the latest time that a key can hold.
     heap: RaceHeap,
     /// Bidders whose clocks expire after the horizon.
     far: FarSet,
@@ -441,7 +441,7 @@ impl Auction {
         self.heap.contains(index) || self.far.contains(index)
     }
 
-    /// The rate of a bidder relative to the anchor.
+    /// The rate of a bidder relative to the *anchor*, a rate at or above all that are racing.
     #[inline(always)]
     fn depth(&self, index: u32) -> RelativeRate {
         self.scale.depth(self.bidders[index as usize].log_rate(self.temperature_log2))

@@ -27,7 +27,7 @@ pub(crate) const QUALITY_PPM_ONE: u64 = 1_000_000;
 /// The bid cap as a multiple of the reserve; see [`QuantizedBid`].
 const BID_IN_RESERVES_MAX: u64 = 256;
 
-/// The prices that all bidders share.
+/// The prices that set each bidder's floor, its lowest valid bid: max(reserve, rho / quality).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Prices {
     pub(crate) reserve_ppm: u64,
@@ -57,7 +57,6 @@ impl QuantizedBid {
         Self { level: level_floor(submitted_ppm.min(clamp)) }
     }
 
-    /// Whether the bid reaches the floor.
     #[inline(always)]
     pub(crate) const fn meets_floor(self) -> bool {
         self.level != Self::BELOW_FLOOR
@@ -77,9 +76,9 @@ const AWAKE: u16 = 1 << 14;
 /// The quality level in [`Bidder::state`]; levels are at most 384.
 const QUALITY: u16 = (1 << 9) - 1;
 
-/// An exponential clock, stored as its residual at a given virtual time. The residual only changes
-/// when virtual time advances, so only the last bid before a decision has any effect.
-/// Rescaling a stored wait instead would add a rounding error at each bid change.
+/// A random countdown whose expiry wins the auction, stored as its *residual* `e` at a virtual
+/// time. That changes only when time advances, so only the last bid before a decision has any
+/// effect. Rescaling a stored wait instead would add a rounding error at each bid change.
 #[derive(Clone, Copy, Debug)]
 #[repr(C, packed(4))]
 pub(crate) struct Clock {
@@ -198,7 +197,6 @@ impl Bidder {
         self.state = if awake { self.state | AWAKE } else { self.state & !AWAKE };
     }
 
-    /// Marks the record as free.
     pub(crate) const fn set_absent(&mut self) {
         self.state &= !PRESENT;
     }

@@ -104,7 +104,6 @@ impl RaceHeap {
         self.positions[index as usize] != ABSENT
     }
 
-    /// The first node.
     #[inline(always)]
     pub(crate) fn first(&self) -> Option<Node> {
         if self.end > ROOT { Some(self.node(ROOT)) } else { None }

@@ -5,6 +5,12 @@
 //! mechanism is explained by `python/maxwell/market/reference.py`; the arithmetic and its error bounds
 //! by `docs/design/economy.md`.
 //!
+//! Each bidder's random *clock* runs at the *rate* lambda = (bid · quality)^(1/T), for a
+//! *temperature* T, and the first to expire wins. Its *residual* `e` is what remains of its draw,
+//! its *key* is its expiry in virtual time, and `x` is its rate's logarithm. A *level* is a step of
+//! the grid in `bid_levels`. *Rho* is an optional clearing price, which raises a bidder's floor to
+//! rho / quality. `Qn` means fixed point with n fractional bits.
+//!
 //! Back of the envelope, per decision: 6 SipHash rounds, one logarithm and one root of about 5
 //! multiplications each, one division, and log4(n) cache lines of heap: about 600 instructions,
 //! 40 to 70 ns below 10^4 bidders, under one per cent of a 10 µs slice. Memory: 108 bytes a bidder.

@@ -1,9 +1,9 @@
 //! The critical price: the least bid with which the winner would still have won.
 //!
-//! By the design's formula, `b_w R^T` with `R = (key_w - V) / (k - V)`: the winner's key and the
-//! first key that it had to beat, from the virtual time `V` at which the decision began. Since
-//! `key_w - V` is the winner's residual over `(b_w q)^(1/T)`, its bid cancels: a winner cannot
-//! move its own price.
+//! The winner's clock expires after `won` and the runner-up's after `lost`. A wait is the clock's
+//! random residual over `(bid·quality)^(1/T)`, for the temperature T, so the two would tie at
+//! `bid·R^T`, where `R = won / lost`. The bid cancels in that product: a winner cannot move its own
+//! price. A *level* is `64·log2` of a price, and `Qn` is fixed point with n fractional bits.
 
 use crate::bid_levels::{LEVELS_PER_OCTAVE, STEP};
 use crate::fixed_point::{low64, mul_high, root};

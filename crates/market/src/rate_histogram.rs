@@ -45,7 +45,7 @@ impl RateHistogram {
     }
 }
 
-/// lambda(x) in units of 2^-24 of the rate of cost price, in 1 ..= 2^96.
+/// Converts `x`, which is `64·log2` of a rate, to units of 2^-24 of cost price's rate, up to 2^96.
 pub(crate) fn rate(x: u32, temperature_log2: u32) -> u128 {
     // The grid's octave of the unit, shifted by UNIT_BITS so that it is not negative.
     let unit = UNIT_LEVEL << temperature_log2;

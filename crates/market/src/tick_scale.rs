@@ -1,4 +1,4 @@
-//! The tick scale, which converts between clock residuals and virtual time.
+//! Converts between what remains of a bidder's random draw (its *residual* `e`) and virtual time.
 //!
 //! A *rate* is stored as `x`, the base-2 logarithm of lambda in 1/64 octaves: the score level times
 //! 2^m. Time advances in sub-ticks of 2^-32 tick. The *anchor* is an octave at or above the highest
@@ -48,7 +48,6 @@ impl TickScale {
         Self { anchor: (bucket + 1) * X_PER_BUCKET }
     }
 
-    /// The top bucket.
     pub(crate) const fn bucket(self) -> u32 {
         self.anchor / X_PER_BUCKET - 1
     }
