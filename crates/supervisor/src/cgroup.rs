@@ -15,6 +15,7 @@ use crate::sys::Pid;
 
 /// How long to try removing a cgroup, which is busy until its killed processes exit.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The link count of a directory without subdirectories, which need not be listed.
 const LINKS_OF_A_LEAF: u64 = 2;
 
 #[derive(Clone)]

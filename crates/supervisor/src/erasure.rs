@@ -39,7 +39,7 @@ pub(crate) enum Method {
     Resident { is_counting: bool },
 }
 
-/// Accumulates the erasure of one process tree.
+/// Accumulates a tree's erasure. By page faults, each allocated byte counts as freed or as held.
 #[derive(Default)]
 pub(crate) struct ErasureMeter {
     pub(crate) method: Method,

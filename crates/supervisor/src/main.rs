@@ -7,7 +7,8 @@
 //!
 //! Each command has its own supervisor process, which adopts the command's orphans. Its parent
 //! cleans up if it crashes: a watchdog for a standalone command, or the fork server of a fleet or
-//! node. `maxwell.runtimes.command.handle` is the other end of the channel. No process has a second thread.
+//! node. `maxwell.runtimes.command.handle` is the other end of the channel. No process has a second
+//! thread. *Maxwell* means that Python process, and a *runner* is the process that runs a VM.
 
 mod cgroup;
 mod cgroup_delegation;

@@ -42,7 +42,7 @@ pub(crate) fn anonymous_bytes(pid: Pid) -> u64 {
 /// Returns the total proportional set size (PSS) of processes, and their memory counters.
 ///
 /// The kernel walks the page tables, which takes a few milliseconds per GiB. Falls back to RSS if
-/// access is denied, as for another user's process. `inherited_bytes` is `Sampler`'s.
+/// access is denied. `inherited_bytes` is what the command began with, if forked by `--preload`.
 pub(crate) fn sample_processes(pids: &[Pid], inherited_bytes: u64) -> (u64, MemorySample) {
     let rollups = pids.iter().map(|&pid| read(format!("/proc/{pid}/smaps_rollup")).ok_or(pid));
     sum_rollups(rollups, inherited_bytes)

@@ -27,7 +27,9 @@ const WAKEUP_FACTOR: u64 = 3;
 pub(crate) struct Pacing {
     /// Whether a cell and the kernel enforce all limits and count all CPU time.
     pub(crate) is_passive: bool,
+    /// The shortest interval while no CPU time limit is near.
     base_ns: u64,
+    /// The shortest interval near such a limit. It doubles with each sample of an idle tree.
     floor_ns: u64,
     started_ns: u64,
     sampled_ns: u64,
@@ -64,7 +66,7 @@ impl Pacing {
         }
     }
 
-    /// Takes the tree to be busy until the next sample, and returns when that is due.
+    /// Assumes that the tree is fully busy again, and returns when its next sample is then due.
     pub(crate) fn wake(&mut self, cost_ns: u64) -> u64 {
         self.dilution = 1;
         self.sampled_ns + self.sample_delay_ns(cost_ns, None)

@@ -37,7 +37,7 @@ pub(crate) struct Sampler {
     pub(crate) erasure: ErasureMeter,
     pub(crate) host_kills: HostKills,
     pub(crate) memory_due_ns: u64,
-    /// The CPU time of the page table walks since this field was last cleared.
+    /// The CPU time of the latest *walk*, a full measurement of memory, until the caller clears it.
     pub(crate) walk_ns: u64,
     /// The time and cost of the last memory sample, unless it was an estimate.
     last_walk: Option<(u64, u64)>,
@@ -45,7 +45,7 @@ pub(crate) struct Sampler {
     sampled_limit: Option<u64>,
     /// The memory limit if the kernel enforces it, until it has been exceeded.
     kernel_limit: Option<u64>,
-    /// Whether the job is confined, so that exec commands may die in its place.
+    /// Whether the job is confined, so that commands of `maxwell exec` may die in its place.
     is_enterable: bool,
     had_exec_commands: bool,
     /// The number of OOM kills that were put down to exec commands, and the time of the last.

@@ -107,7 +107,7 @@ struct Main {
     orphan_count: u64,
 }
 
-/// The tree's CPU time and its limits.
+/// The tree's CPU time and its limits, which each `allow` request from Maxwell replaces.
 #[derive(Default)]
 struct Allowance {
     used_ns: u64,
@@ -116,7 +116,7 @@ struct Allowance {
     is_frozen: bool,
 }
 
-/// The last usage report.
+/// The last usage report, with the values of `usage()` and the supervisor's own CPU time.
 #[derive(Default)]
 struct Reported {
     at_ns: u64,
@@ -141,6 +141,7 @@ struct Supervisor {
     next_sample_ns: Option<u64>,
     sample_cost_ns: u64,
     cores: u64,
+    /// Processes that could not be killed because another user owns them. They end the wait.
     survivors: u64,
     has_children: bool,
     has_precedence: bool,

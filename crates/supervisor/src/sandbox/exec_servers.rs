@@ -1,4 +1,4 @@
-//! Runs `maxwell-vm-agent exec` in a sandbox for each exec connection.
+//! Runs a server (`maxwell-vm-agent exec`) in a sandbox for each connection of `maxwell exec`.
 
 use std::collections::BTreeSet;
 use std::ffi::CStr;
