@@ -4,8 +4,9 @@
 //! job's privileges. When the job ends, all its processes receive SIGTERM. This one keeps relaying
 //! output during the grace period, and tells the host that the command was interrupted.
 //!
-//! The server of a detached command outlives its first connection. Later ones arrive through
-//! other servers, which only relay them.
+//! The server of a *detached* command outlives its first connection. Later ones arrive through
+//! other servers, which only relay them. Each *follows* the output, *sends* one piece of input, or
+//! asks for a description. `has_reported` is set once the clients have been told of the exit.
 
 mod backlog;
 mod client;

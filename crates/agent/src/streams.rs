@@ -1,6 +1,7 @@
 //! Multiplexes byte streams over the channel, with a window for each stream.
 //!
-//! The windows keep a stalled stream from blocking the others, or from delaying a signal.
+//! A *window* is how much may be sent before the receiver returns *credit* for it. That keeps a
+//! stalled stream from blocking the others, or from delaying a signal.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;

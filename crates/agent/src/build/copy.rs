@@ -49,7 +49,8 @@ pub(super) fn copy(
     Ok(())
 }
 
-/// Returns the part of each name that the destination replaces.
+/// Returns the part of each name that the destination replaces: a single file's name (or its
+/// parent, if `is_directory`), else a source directory, else the part before the first wildcard.
 fn replaced_prefix(source: &Path, names: &[(PathBuf, bool)], is_directory: bool) -> PathBuf {
     let is_single = !source.ends_with("*") && !source.ends_with("**");
     match names {

@@ -1,4 +1,4 @@
-//! Writes the changes to the root file system as an OCI layer.
+//! Writes the root's changes as an OCI layer: a tar archive in which `.wh.NAME` marks a deletion.
 //!
 //! `runtimes/vm/images/layer_check.py` accepts only this form: GNU headers, and each directory before its
 //! entries. Sockets, FIFOs, devices and extended attributes are left out.

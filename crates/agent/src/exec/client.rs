@@ -23,8 +23,9 @@ pub(super) enum Role {
     Unknown,
     /// Has started the command, and receives its output.
     Starter,
+    /// Has joined a detached command later, and receives its output too.
     Follower,
-    /// Makes one delivery, which ends with SYNC. No other input is mixed with it.
+    /// Sends one piece of input, a *delivery*, which ends with SYNC. No other input is mixed in.
     Sender,
     /// Has been sent its last frame.
     Answered,

@@ -1,4 +1,4 @@
-//! Sends a change set: first the names of its files, then the changes, then the deletions.
+//! Sends what changed in the directories shared with the host: names, then content, then deletions.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};

@@ -1,6 +1,7 @@
 //! Reads the two layers of a share as overlayfs combines them, but without its unchanged parts.
 //!
-//! The kernel's `Documentation/filesystems/overlayfs.rst` describes the upper layer's format.
+//! The *base* is the host's read-only copy, and the *upper* layer has the guest's changes, in the
+//! format of Linux's `Documentation/filesystems/overlayfs.rst`. A *whiteout* marks a deletion.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

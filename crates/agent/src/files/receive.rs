@@ -1,4 +1,4 @@
-//! Sets up the shares that the host's stream describes.
+//! Mounts the *shares*, the host's directories. `maxwell.runtimes.vm.files.stream` has the records.
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::{OsStr, OsString};

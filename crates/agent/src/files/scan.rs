@@ -1,4 +1,4 @@
-//! Finds the entries of a share that differ from the host's versions.
+//! Finds the entries of a *share*, a directory from the host, that differ from the host's versions.
 
 use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
