@@ -1,4 +1,4 @@
-//! Recognizes the stream events that differ from an earlier one only in their text.
+//! Matches streamed events that differ from an earlier one only in gaps, so they need no decoding.
 
 use crate::json_string;
 

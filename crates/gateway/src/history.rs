@@ -1,4 +1,7 @@
 //! Locates the messages of a request's history, and tells which of them need no decoding.
+//!
+//! The gateway bounds a call's cost by the request's size as compact JSON. It decodes only messages
+//! that may affect the cost in another way, which certain `words` reveal, or whose size is unclear.
 
 use std::ops::Range;
 

@@ -25,7 +25,7 @@ pub(crate) fn scan(data: &[u8], at: usize) -> Option<JsonString> {
 
 fn scan_long(data: &[u8], mut at: usize) -> Option<JsonString> {
     let mut excess_bytes = 0;
-    // A block that has failed would fail again.
+    // Blocks are not skipped again before this position, as the last one had a special byte.
     let mut next_block = at;
     loop {
         if at >= next_block {
