@@ -77,6 +77,7 @@ pub(crate) fn verify(data: &[u8], request: &Request) -> Result<Verified> {
     if request.context.as_ref().is_some_and(|expected| !expected.eq_ignore_ascii_case(&context)) {
         return Err("the proof is bound to a different context".into());
     }
+    // The lineage has the earlier headers, each with a proof that the next has the same weights.
     let successors = file.lineage.iter().skip(1).map(|(header, _)| *header).chain([file.header]);
     for ((_, link), next) in file.lineage.iter().zip(successors) {
         let next = Header::from_bytes(next)?;
