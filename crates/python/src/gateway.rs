@@ -1,4 +1,4 @@
-//! Bindings for the model gateway's scanners.
+//! Bindings for the model gateway's scanners. `python/maxwell/_native.pyi` explains their terms.
 
 use std::os::fd::RawFd;
 use std::time::Instant;

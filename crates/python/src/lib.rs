@@ -1,5 +1,6 @@
 //! `maxwell._native`: Python bindings for the kernel, market, gateway and proofs crates. It
 //! converts types and errors, and drives the gateway's Python sockets and TLS sessions.
+//! Their documentation is in `python/maxwell/_native.pyi`.
 
 mod auction;
 mod bpf_maps;

@@ -1,4 +1,5 @@
-//! Reads the sockets of streams while the event loop waits, without waking Python for each round.
+//! Reads model providers' sockets while the event loop waits, without waking Python. A *round*
+//! reads all that are ready. From `streams_min` sockets on, rounds are at least `period` apart.
 
 use std::collections::BTreeMap;
 use std::io;
