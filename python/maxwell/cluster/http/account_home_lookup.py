@@ -2,6 +2,11 @@
 
 No index exists, so a lookup asks the peers. An *issuer* is a public key that signs grants' tokens,
 and narrows down whom to ask. An answer is cached for as long as that peer's `_Tenure` is the same.
+
+`of_grant` takes the first of these: the cached node, this node if the grant is active here, a peer
+on which it is active, and a node that still has its exited jobs. `of_account` takes the node of
+`NAME@NODE` or its adopter, then this node's own account, and then the only other one with the name.
+While a ledger returns to its home, no node may have its grants; see `are_settled`.
 """
 
 from __future__ import annotations

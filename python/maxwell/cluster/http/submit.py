@@ -4,6 +4,12 @@ A *portable* submission needs nothing that only this node has, and gets a row in
 For a portable batch, the engine keeps that row as the template of its jobs. Any other submission is
 *pinned*: it runs here, and the cluster only reserves its name. A *plain* VM, which has no
 `--carry`, is treated as if it had, unless that would change its behaviour.
+
+`SubmissionRouter.submit` first tries `_prepare`, or `_prepare_vm` for a plain VM, which may still
+find that the job must be pinned. A portable job then goes to `_start`. All else goes to
+`_submit_pinned`, including a portable batch, because the engine stores it under a reserved name.
+Of a job's forms, `submission` is what the client sent, `spec` refers to files by their digests, and
+`parsed` is the request for the engine.
 """
 
 from __future__ import annotations

@@ -102,7 +102,13 @@ class Holdings:
         await self.flush({home: head})
 
     async def claim(self, home: str, head: Head, *, is_removed: bool = False) -> None:
-        """Imports a ledger whose holder is down, after a write of the head that locks it out."""
+        """Imports a ledger whose holder is down, after a write of the head that locks it out.
+
+        A claim from the home keeps the home's last version in `bases`, under its term. For example,
+        an adopter claims a head of term 3, and writes term 4 with `bases[3]`. The home returns with
+        a copy of term 3, claims term 5, and merges both copies from `bases[3]`. The replica
+        replaces a copy that was restored from a backup, or that has no base or is older than it.
+        """
         key = self.key_of(home)
         bases = head.bases | {head.term: head.version} if head.is_home else head.bases
         rows = await self.store.read(key, head.version)

@@ -144,6 +144,13 @@ class Builder:
         return await self._templates.base_image(reference, grant_id, build.progress)
 
     async def _build(self, work: _Work, definition: Definition) -> None:
+        """Gives the template's names to an image, with as little work as possible.
+
+        First it adds the layers that are cached or need no VM, which leaves the other `tasks`. If
+        none remains, an equal image may get the names. Otherwise a sandbox runs those tasks and
+        tries the start command, as far as needed, and a new image is stored. With `boots`, either
+        image is booted before it gets its names. `metadata` changes with each layer that is added.
+        """
         build = work.build
         settings, tasks = _plan(work, definition)
         info = _template_info(work, definition)

@@ -7,6 +7,10 @@ be any version since the last confirmed export, so the highest of their floors a
 `on_export` adds a possible version, and `on_confirmed` leaves only the latest. Floors are keyed by
 account, grant or total. A missing name has no share at all, so an empty table forbids all spending,
 whereas None in place of a table means that it does not apply.
+
+For example, an account with a pinned job is confirmed at 100 credits, so its floor is 50. It spends
+40 and exports a balance of 60, whose floor is 30. The floor stays 50 until `on_confirmed`, because
+an adopter may still find the first version. It is 30 from then on.
 """
 
 from __future__ import annotations
@@ -82,7 +86,7 @@ class FloorTracker:
 
     def for_calls(self, name: str) -> Floor | None:
         """Returns the floor for model calls, or None if they have no share."""
-        if name not in self._used:
+        if name not in self._used:  # This only extends the cache; `_higher` combines versions.
             self._used |= self._derive_for_calls([name])
         floor = self._used[name]
         if floor is not None and name in self._released:
@@ -127,6 +131,7 @@ class FloorTracker:
         """Stores the floors until the next confirmation, so that a restart yields no new shares."""
         if not self._is_offline:
             self._is_offline = True
+            # After a restart, calls have only stored floors, so include names they have yet to use.
             self._refresh(self.current())
 
     def _refresh(self, used: Collection[str]) -> None:
@@ -169,7 +174,10 @@ def _highest(
 
 
 def _higher(first: dict[str, Floor], second: dict[str, Floor]) -> dict[str, Floor]:
-    """Takes the higher of each floor. A name that either lacks has no share, and is dropped."""
+    """Takes the higher of each floor, and drops a name that either lacks.
+
+    An adopter that finds the version without that name leaves this node no share of it.
+    """
     return {name: floor.at_least(second[name]) for name, floor in first.items() if name in second}
 
 

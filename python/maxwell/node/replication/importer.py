@@ -153,7 +153,12 @@ class LedgerImporter:
     def _apply_charges(
         self, base: Replica, ours: Replica, theirs: Replica, local_names: dict[str, str]
     ) -> None:
-        """Stores the charges of adopted batches, with what the home's processes have added."""
+        """Stores the charges of adopted batches, with what the home's processes have added.
+
+        `old`, `our` and `their` hold each charge by batch, task index and process or share. A task
+        gets their charges, overridden by those of our processes that have changed since `base`. If
+        our batch of that name is another submission, we override only charges that they also have.
+        """
         old, our, their = (_by_batch(s.charges, dict[str, CallUsage]) for s in (base, ours, theirs))
         for name, local in local_names.items():
             # The home can fail before it has replicated the first charge of a process.

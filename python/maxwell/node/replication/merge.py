@@ -162,6 +162,11 @@ def _merge_balances(merged: Replica, base: Replica, ours: Replica, theirs: Repli
 
 
 def _merge_daily(name: str, base: Replica, ours: Replica, theirs: Replica) -> DailySpend:
+    """Adds their new spending to ours, without the bills that only we have paid.
+
+    With $10 in the base, $14 in theirs, and $15 in ours of which $2 are such bills, the result is
+    15 + (14 - 10) - 2 = $17. The limit is theirs if they have changed it, and otherwise ours.
+    """
     rows = [side.daily.get(name, DailySpend(0)) for side in (base, ours, theirs)]
     old_row, our_row, their_row = rows
     day = max(our_row.day, their_row.day)  # Only the spending of the latest day counts.

@@ -10,6 +10,11 @@ call is from then on part of `_reported`, the amount that the job's node says it
 
 An ask has the `most` and the `least` with which its call can be sent. An answer states each limit
 as a ceiling for that attempt: what it has used and holds, plus what is still free.
+
+For example, a first report asks for $3 of a limit that has $10 free. The call is approved, so
+`held` is $3 and the ceiling is 0 + 3 + 7. The next report drops the ask and says that it holds $3,
+so `update` settles the call here at no cost and holds that amount as `_reported` instead. A third
+has used $1 and holds nothing. That ends the hold, and `RemoteCallManager` charges the $1.
 """
 
 from __future__ import annotations

@@ -95,7 +95,13 @@ class Checkpoints(UsageStore):
         self._replicas: dict[int, _Replica] = {}
 
     def save(self, entry: ProcessEntry, *, is_reservation: bool, is_refund: bool = False) -> None:
-        """Records the usage of a process, including the reservations of its calls in flight."""
+        """Records the usage of a process, including the reservations of its calls in flight.
+
+        `is_reservation` means that a call is about to be sent, and `is_refund` that one has ended
+        within its reservation. The usage goes to the task's charges, then to this node's database,
+        and last to the cluster, unless a lease already covers it there. Only a reservation under a
+        limit makes its call wait for these copies, through `is_committed`.
+        """
         if (job := entry.owner) is not None and job.exit_status is None:  # It is a job's sandbox.
             self.save(job, is_reservation=is_reservation, is_refund=is_refund)
         if (batch := entry.config.cluster_batch) and not entry.config.home_node:

@@ -8,6 +8,11 @@ therefore finds the existing row, and neither runs nor counts the job twice.
 Each `_step` is one exchange with the engine: it reports `_exits`, and asks for as many new indexes
 as `BatchWindow` allows. `_check` then follows each job, from creating its row to its entry in
 `_exits`. A batch's `state.template` is set only in a response that lists all of its active jobs.
+
+A job passes through these methods in order. `_update` adds it for a new index. `_check` finds no
+row, so `_create` fills the template, waits for funds and registers one. `_check` then runs again at
+each change of the row, until it calls `_exit`. The next `_step` reports that and calls `_forget`.
+A job has at most one `task` at a time, which creates, holds back or kills its row.
 """
 
 from __future__ import annotations
