@@ -20,7 +20,7 @@ from maxwell.client.task_decoder import TaskDecoder
 from maxwell.config.batches import member_name
 from maxwell.config.job_names import unqualified_name
 from maxwell.errors import MaxwellError
-from maxwell.node.http.internal_request import internal_get, internal_json
+from maxwell.node.http.internal_request import internal_get
 from maxwell.records.api.call_log import CALLS_STREAM, CallLogDecoder
 from maxwell.records.api.models import API, Process
 from maxwell.records.call_list import CallGap, ModelCall
@@ -58,7 +58,8 @@ class BatchCalls:
     async def status(self, name: str) -> Process | None:
         """Returns the status of a job or batch, or None if it is unavailable."""
         try:
-            return await internal_json(self._request.scope, f"{API}/processes/{name}", Process)
+            body = b"".join([part async for part in self._get(name)])
+            return msgspec.json.decode(body, type=Process)
         except MaxwellError, msgspec.DecodeError:
             return None
 
@@ -209,7 +210,7 @@ class BatchCalls:
             else:
                 yield self._name, f"task={task.index}&pid={pid}"
 
-    def _get(self, name: str, resource: str, query: str = "") -> AsyncGenerator[bytes]:
+    def _get(self, name: str, resource: str = "", query: str = "") -> AsyncGenerator[bytes]:
         return internal_get(self._request.scope, f"{API}/processes/{name}{resource}", query)
 
 
