@@ -99,8 +99,8 @@ class Checkpoints(UsageStore):
 
         `is_reservation` means that a call is about to be sent, and `is_refund` that one has ended
         within its reservation. The usage goes to the task's charges, then to this node's database,
-        and last to the cluster, unless a lease already covers it there. Only a reservation makes its
-        call wait for these copies, in `is_committed`, and only if the process `_is_limited`.
+        and last to the cluster, unless a lease already covers it there. Only a reservation makes
+        its call wait for these copies, in `is_committed`, and only if the process `_is_limited`.
         """
         if (job := entry.owner) is not None and job.exit_status is None:  # It is a job's sandbox.
             self.save(job, is_reservation=is_reservation, is_refund=is_refund)
