@@ -1,7 +1,11 @@
 """Variants of the controller's parts that implement alternative policies for comparison.
 
 The production policy uses `HeatNode` unchanged. Each variant takes the policy, followed by the
-arguments of the part that it replaces.
+arguments of the part that it replaces. `HeatNode.__init__` builds them from `PolicyNode._parts`.
+
+An override generally defers to its base class in `maxwell.heat.control`, which calls it, unless a
+field of `Policy` changes that feature. One field can affect several parts: `guard=False` makes
+`PolicyHost` allow full power, and stops `PolicyEvacuation` from freezing and suspending.
 """
 
 from __future__ import annotations

@@ -70,7 +70,13 @@ OK, DISTRESS, ASLEEP = 0, 1, 2
 
 
 class VectorModel:
-    """A cluster as arrays, indexed by node (`i`, or `j` for a target) or by process (`p`)."""
+    """A cluster as arrays, indexed by node (`i`, or `j` for a target) or by process (`p`).
+
+    Every 100 ms, `run_vector` calls `guard`, then `control` on every fifth tick, and then advances
+    the plant. A node goes from `OK` to `DISTRESS` in `_update_states`, and to `ASLEEP` once
+    `_evacuate` has emptied it. It never wakes. A process that is not `running` is `cold`, or has
+    a `target`, which it reaches in the next control step.
+    """
 
     def __init__(self, config: SimConfig) -> None:
         if config.scenario.name not in SUPPORTED or config.policy.name not in POLICIES:
@@ -106,7 +112,7 @@ class VectorModel:
         self.guard_slope = np.zeros(n)
         self.prices = np.zeros((HISTORY, n))  # `ln_price` by age and node, as gossip shows it.
         self.rooms = np.zeros((HISTORY, n))  # Likewise, the headroom that is not reserved.
-        self.offers: dict[int, list[list[float]]] = {}  # By node in distress: [peer, watts left].
+        self.offers: dict[int, dict[int, float]] = {}  # Watts left, by node in distress and peer.
         self.moves = self.forced = self.frozen = self.refusals = 0
         self.now_s = 0.0
         self.h_mean = 0.5
@@ -212,8 +218,8 @@ class VectorModel:
         About 16 of the 120 notified peers make an offer.
         """
         s, policy = self.config.settings, self.config.policy
+        self.offers[i] = {}
         if self.config.scenario.gossip_off or not policy.distress:
-            self.offers[i] = []
             return
         n = self.config.nodes
         reached = self.rng.choice(n, min(n - 1, 120), replace=False)
@@ -221,13 +227,11 @@ class VectorModel:
         reached = reached[self.rng.random(len(reached)) < chance]
         if policy.priced:
             reached = reached[np.argsort(self.ln_price[reached], kind="stable")]
-        offers: list[list[float]] = []
         for j in reached:
             room = offered_w(s, float(self.headroom[j] - self.reserved[j]))
             if j != i and self.state[j] == OK and room >= s.suspend_load_w:
                 self.reserved[j] += room
-                offers.append([float(j), float(room)])
-        self.offers[i] = offers
+                self.offers[i][int(j)] = float(room)
 
     def _arrive(self) -> None:
         """Completes the migrations started in the previous step."""
@@ -247,8 +251,8 @@ class VectorModel:
         self.running[p] = False
         self.target[p] = j
 
-    def _pairs(self, movers: NDArray[np.int64]) -> NDArray[np.int64]:
-        """Returns a migration target for each process: the cheaper of two random nodes.
+    def _pairs(self, movers: NDArray[np.int64]) -> tuple[NDArray[np.int64], NDArray[np.float64]]:
+        """Returns, for each process, the cheaper of two random nodes and the ln(price) seen there.
 
         Uses outdated prices to model gossip delay. The target is -1 if neither node has capacity.
         """
@@ -260,8 +264,8 @@ class VectorModel:
         price[~room | (pick == self.home[movers]) | (self.state[pick] != OK)] = np.inf
         best = np.argmin(price, axis=0)
         columns = np.arange(len(movers))
-        self._seen = price[best, columns]  # `_request_capacity` reads these prices afterwards.
-        return np.where(np.isfinite(self._seen), pick[best, columns], -1)
+        seen = price[best, columns]
+        return np.where(np.isfinite(seen), pick[best, columns], -1), seen
 
     def _admit(self, p: int, j: int) -> bool:
         watts = float(self.watts[p])
@@ -344,19 +348,17 @@ class VectorModel:
             own = own[np.argsort(-self.ln_value[own], kind="stable")]
             since = self.now_s - self.entered_s[i]
             budget = max(1, int(refill_evacuation_budget(0.0, len(own), DT, s)))
+            offers = self.offers[int(i)]
             if since >= 0.5:
                 for p in own:
                     if budget == 0:
                         break
-                    for offer in self.offers[int(i)]:
-                        if offer[1] >= self.watts[p] and (
-                            not policy.priced
-                            or self.ln_value[p]
-                            >= self.ln_price[int(offer[0])] - s.offer_discount_ln
-                        ):
-                            offer[1] -= float(self.watts[p])
-                            self.reserved[int(offer[0])] -= self.watts[p]
-                            self._start_migration(int(p), int(offer[0]))
+                    for j, room in offers.items():
+                        can_pay = self.ln_value[p] >= self.ln_price[j] - s.offer_discount_ln
+                        if room >= self.watts[p] and (can_pay or not policy.priced):
+                            offers[j] -= float(self.watts[p])
+                            self.reserved[j] -= self.watts[p]
+                            self._start_migration(int(p), j)
                             self.forced += 1
                             budget -= 1
                             break
@@ -372,8 +374,8 @@ class VectorModel:
             if not len(left):
                 self.state[i] = ASLEEP
                 self.plant.asleep[i] = True
-                for j, room in self.offers.pop(int(i), []):
-                    self.reserved[int(j)] = max(0.0, self.reserved[int(j)] - room)
+                for j, room in self.offers.pop(int(i)).items():
+                    self.reserved[j] = max(0.0, self.reserved[j] - room)
 
     def _request_capacity(self, left: NDArray[np.int64]) -> None:
         """Requests capacity every two seconds for processes that no peer's offer can hold.
@@ -385,10 +387,10 @@ class VectorModel:
         for _ in range(DRAWS):
             if not len(requesting):
                 return
-            to = self._pairs(requesting)
+            to, seen = self._pairs(requesting)
             found = to >= 0
             self.next_request_s[requesting[found]] = self.now_s + LOCKOUT_MS / 1_000
-            pays = (self.ln_value[requesting] >= self._seen) | (not self.config.policy.priced)
+            pays = (self.ln_value[requesting] >= seen) | (not self.config.policy.priced)
             for p, j in zip(requesting[found & pays], to[found & pays], strict=True):
                 if self._admit(int(p), int(j)):
                     self._start_migration(int(p), int(j))
@@ -405,7 +407,8 @@ class VectorModel:
         ]
         if not len(requesting):
             return
-        for p, j in zip(requesting, self._pairs(requesting), strict=True):
+        to, _ = self._pairs(requesting)
+        for p, j in zip(requesting, to, strict=True):
             if j >= 0 and self._admit(int(p), int(j)):
                 self.target[p] = j
 
