@@ -82,6 +82,9 @@ def check_takes_options(status: Process, address: Address, options: Sequence[str
 class NextRunRequest:
     """A `retry` of a finished batch's unsolved tasks, or a `resume` of its unfinished ones.
 
+    A client first calls `may_have_work`. If that is true, it asks the node for `kept_submission()`,
+    passes the answer to `submission`, and sends the result.
+
     Raises:
         ConfigError: MX1001 for an unknown option, MX1006 for an empty judge or choice of tasks.
     """
@@ -95,6 +98,7 @@ class NextRunRequest:
         may_only_judge = bool(batch and batch.succeeded == batch.count and batch.has_judge_files)
         self._is_resume = command == "resume" or (may_only_judge and not terms.get("task"))
         self._status = status
+        # The options taken out here become fields of the submission. The rest change the job.
         self._terms = dict(terms)
         self._task_ids = _task_ids(self._terms.pop("task", None))
         self._tasks = self._terms.pop("tasks", None)

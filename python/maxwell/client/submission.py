@@ -1,4 +1,9 @@
-"""Builds the submission of a job, for the command line, `run_batch` and the clients."""
+"""Builds the submission of a job, for the command line, `run_batch` and the clients.
+
+`build_submission` takes three steps. It reads `tasks`. For a command, it then adds variables from
+this process's environment, in `_shell_submission` if it has a `Shell`. Last, `submission` puts the
+job's own options into a `[[process]]` table, and the others, such as `shuffle`, beside that table.
+"""
 
 from __future__ import annotations
 

@@ -122,7 +122,13 @@ class _Frame:
 
 
 class _Scanner:
-    """Reads a script on creation, one `_PIECE` at a time. `frames` stacks the open constructs."""
+    """Reads a script on creation, one `_PIECE` at a time. `frames` stacks the open constructs.
+
+    At the braces in `echo "$(cat {a})"`, there are three frames: the script, the quotes and the
+    substitution. Only the last counts, so the place is unquoted, and its command is `cat`. A
+    piece first closes that frame if it can. Otherwise it escapes the next character, opens a
+    frame, ends a word or command, or extends the last word, as far as the frame's quoting allows.
+    """
 
     def __init__(self, script: str) -> None:
         self.places: list[Place] = []

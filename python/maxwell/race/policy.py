@@ -313,6 +313,11 @@ class Policy:
     def stops(self, running: Collection[int] = (), *, is_full: bool = False) -> list[Stop]:
         """Marks the trials that should end as done, and returns them. Call it before each turn.
 
+        Waiting trials with at least `min_reports` values are examined, lowest score first. A beaten
+        one always stops. Without pausing, the only other reason is a better successor. With it, the
+        trial that runs next (`choice`), leaders and restarted trials stay. Of the rest, a stalled
+        one makes room if none has stopped yet, and any other stops if its rent is too high.
+
         Args:
             running: the trials whose turns are in progress, which are never stopped.
             is_full: whether a trial has to end before another can start.

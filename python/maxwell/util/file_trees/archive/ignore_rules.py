@@ -3,6 +3,10 @@
 Libraries such as `pathspec` build regular expressions that take exponential time on a pattern like
 `*a*a*a*a*b`. Here, every wildcard but the last is an atomic group, so a match costs at most the
 length of the pattern times that of the path. As in git, matching is by bytes and case-sensitive.
+
+`parse_pattern` turns a line into a regular expression: `_split` cuts it at slashes and asterisks,
+and `_translate` joins the pieces with wildcards. `IgnoreRules` keeps the patterns in reverse order,
+so the first `_Group` that matches decides.
 """
 
 from __future__ import annotations
@@ -193,7 +197,11 @@ def _join(pieces: list[bytes], wildcard: bytes) -> bytes:
 
 
 def _split(glob: bytes) -> list[list[bytes]]:
-    """Returns, for each name in a pattern, the regular expressions between its asterisks."""
+    """Returns, for each name in a pattern, the regular expressions between its asterisks.
+
+    >>> _split(b"a/**/b*c")
+    [[b'a'], [b'', b'', b''], [b'b', b'c']]
+    """
     names, at = [[b""]], 0
     while at < len(glob):
         raw = glob[at : at + 1]

@@ -57,7 +57,9 @@ _BARE_REPOSITORY: Final = "it would complete a bare git repository"
 class WriteBack:
     """Applies changes to one directory. Methods raise OSError if one entry cannot be written.
 
-    A directory must be put before its content, unless the baseline has it.
+    For each entry, a caller asks `filter.refusal`, and then calls a `put_` method, `copy_file` or
+    `delete`. It ends the change set with `commit` or `cancel_deletions`. A directory must be put
+    before its content, unless the baseline has it.
 
     Args:
         root: the host directory.
@@ -229,7 +231,7 @@ class WriteBack:
                     elif self.filter.completes_repository(path):
                         raise FileExistsError
                     os.rename(new_name, name, src_dir_fd=fd, dst_dir_fd=fd)
-            except OSError:
+            except OSError:  # The new entry keeps its conflict name.
                 self._rename(path, new_name)
                 self.report.add(RENAMED, self._reason(path), self.baseline.host_path(path))
         self.filter.refresh()
@@ -292,7 +294,11 @@ class WriteBack:
         return not self.policy.keeps_originals and self.baseline.is_unchanged(path, current)
 
     def _install(self, path: str, fd: int, temporary: str, name: str) -> None:
-        """Renames a new file or symlink to its name, or to another name in case of a conflict."""
+        """Renames a new file or symlink to its name, or to another name in case of a conflict.
+
+        It takes its name if that is free, or holds a file or symlink that may be replaced. Failing
+        that, an identical host entry stays. Otherwise it takes `NAME.SUFFIX`, `NAME.SUFFIX-2`, ….
+        """
         version = self._read(temporary, fd)
         current = self._read(name, fd)
         is_known = current is not None and self._may_replace(path, current)

@@ -37,13 +37,18 @@ class _Location(NamedTuple):
     """The innermost git directory around an entry, and the entry's path in it."""
 
     directory: str
+    """For `a/.git/refs/heads/main`, the absolute path of `a/.git` on the host."""
     inner: str
+    """For that entry, `refs/heads/main`."""
     is_new: bool
     """Whether the job has created that repository."""
 
 
 class GitGuard:
     """Applies the rules to one directory.
+
+    Every entry must first pass `refusal`. The writer then calls `clean` on a staged file, and
+    `completes_repository` before it creates a name. All three rely on `_locate`.
 
     Args:
         root: the host directory.
