@@ -238,31 +238,14 @@ def _needs_judge(entry: ProcessEntry, status: ExitStatus) -> bool:
 
 
 def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) -> ExitStatus:
-    """Returns a job's exit status once its judge has ended, and stores the judge's findings.
-
-    For a batch's job, the rules turn a doubtful verdict into `judge_failed`, which is not scored.
-    """
+    """Returns a job's exit status once its judge has ended, and stores the judge's findings."""
     state = entry.judge
     if command.outcome == "bankrupt":  # The job is not restarted, whatever the verdict.
         entry.limit_reached = True
-    found = Judging(command=command, exit_code=judge.exit_code, grade=_read_grade(entry))
-    if rules.has_accepted(judge):  # It counts as a result, unless a required grade is missing.
-        if requires_grade(entry.config.grade) and found.grade is None:
-            found = replace(found, lacks_grade=True)
-        else:
-            entry.earnings.results += 1
-    if found.lacks_grade:
-        status = rules.ungraded_status()
-    elif entry.is_batch_job:
-        status = rules.judged_task_status(command, judge, entry.bill.models)
-        limit = _reached_limit(entry, judge)
-        found = replace(found, had_setback=bool(judge.setback), reached_limit=limit)
-    else:
-        status = rules.judged_status(command, judge)
-    # A command that lacked a file or a variable keeps its own error, which explains the rejection.
-    is_commands_failure = status is command or status.error_kind in ("file", "variable")
-    if entry.is_batch_job and state.output is not None and not is_commands_failure:
-        status = _with_judges_error(entry, status, state.output.end)
+    found = _findings(entry, command, judge)
+    if rules.has_accepted(judge) and not found.lacks_grade:
+        entry.earnings.results += 1
+    status = _verdict_status(entry, command, judge, lacks_grade=found.lacks_grade)
     if status.cause != "judge_failed":  # The judge has accepted or rejected the answer.
         state.advance("verdict")
         if judge.exit_code and state.output is not None:
@@ -274,6 +257,42 @@ def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) 
             entry.warnings.append(rules.CRASH_WARNING)
         return rules.crashed_status(status, found.crash)
     return status
+
+
+def _findings(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) -> Judging:
+    """Returns what a judge's exit shows, whether or not it is a verdict."""
+    found = Judging(command=command, exit_code=judge.exit_code, grade=_read_grade(entry))
+    if rules.has_accepted(judge) and requires_grade(entry.config.grade) and found.grade is None:
+        return replace(found, lacks_grade=True)
+    if not entry.is_batch_job:
+        return found
+    limit = _reached_limit(entry, judge)
+    return replace(found, had_setback=bool(judge.setback), reached_limit=limit)
+
+
+def _verdict_status(
+    entry: ProcessEntry, command: ExitStatus, judge: ExitStatus, *, lacks_grade: bool
+) -> ExitStatus:
+    """Returns a judged job's status, which is the first of these that applies.
+
+    1. `judge_failed`, which is not scored, if there is no verdict or a required grade is missing.
+       For a batch's job, that includes a doubtful verdict.
+    2. Success, if the judge has accepted the answer.
+    3. The command's status, if a limit or a signal ended it. In a batch, any failure counts.
+    4. `wrong_answer`. In a batch, the judge's own error can still turn that into `judge_failed`.
+    """
+    if lacks_grade:
+        status = rules.ungraded_status()
+    elif entry.is_batch_job:
+        status = rules.judged_task_status(command, judge, entry.bill.models)
+    else:
+        status = rules.judged_status(command, judge)
+    # In the third case, the rules return `command` itself, or a copy if it lacked a file or a
+    # variable. Its error explains the rejection, so the judge's must not replace it.
+    is_commands_failure = status is command or status.error_kind in ("file", "variable")
+    if not entry.is_batch_job or entry.judge.output is None or is_commands_failure:
+        return status
+    return _with_judges_error(entry, status, entry.judge.output.end)
 
 
 def _read_grade(entry: ProcessEntry) -> float | None:
