@@ -40,7 +40,14 @@ _BUDGET_DELAY_DIVISOR: Final = 2
 
 
 class JobFunds:
-    """One attempt's balance. Subsystems set its targets; only its methods count credits."""
+    """One attempt's balance. Subsystems set its targets; only its methods count credits.
+
+    `open` funds the start. `refill` limits each top-up by `within_reservation`, and then by
+    `refill_max`. Credits that the ledger has assigned pass `admit_credits` on the way to the cell.
+
+    Under an `energy_max` of 100 J, a job that used 30 J in earlier attempts and has received 60 J
+    has a `headroom` of 10 J. Of a reward of 25 J, 10 J are admitted and 15 J are parked.
+    """
 
     def __init__(self, entry: ProcessEntry) -> None:
         self._entry: ProcessEntry = weakref.proxy(entry)  # A cycle would keep exited jobs alive.

@@ -7,6 +7,10 @@ it is ahead of that share or behind it.
 That *lead* is the CPU time that a payer has used, minus its fair part of what all have used. Its
 *ration* is the most that it receives at one settlement. Only a payer that wants more than its
 share has one.
+
+For example, two payers have one busy job each on one core. In a settlement of 100 ms, each *wants*
+100 ms and has a *share* of 50 ms. A lead of 50 ms is evened out over `CORRECTION_NS`, or five such
+settlements. The leader's ration therefore buys 40 ms, and the other's 60 ms, besides their rent.
 """
 
 from __future__ import annotations

@@ -8,6 +8,10 @@ The gateway reserves and charges through `energy` and `dollars`, and reports eac
 - A *blocker* is a shared limit, or a provider's error, that has stopped a call.
 - Calls that wait for a limit that jobs share stand in its *queue*, which a job must first join.
 - An `UNCOUNTED` request has no price. An *unconfirmed* call (not `counted`) has reported no usage.
+
+`open_calls` starts the gateway and calls `join_limits`. For each call, the gateway asks
+`hold_if_needed`, reserves funds, reports the step `reserved`, and lets the call be sent once
+`is_committed`. It reports another step when the call ends. `close` follows the command's exit.
 """
 
 from __future__ import annotations

@@ -70,7 +70,11 @@ def _smaller(first: int | None, second: int | None) -> int | None:
 
 
 class _CallFunds(ABC):
-    """Base class that computes the balances of the `Funds` interface from `rooms` and `free`."""
+    """Base class that computes the balances of the `Funds` interface from `rooms` and `free`.
+
+    Under a limit of $100, with $20 spent and $30 reserved, `room` and `free` are $50, `left` is $80
+    and `ceiling` is $100. For energy, `free` also includes the margins that `room` leaves out.
+    """
 
     def __init__(self, ledger: Ledger, entry: ProcessEntry) -> None:
         self._ledger = ledger
@@ -276,7 +280,9 @@ class CallEnergy(_CallFunds):
 
     `hold` splits a reservation into an outside part, which the account holds, and a purse part,
     which is `pending` until `withdrawn` confirms it. After `spend` or `release`, `_reconcile`
-    charges both parts in that order, and refunds what no call needs any more.
+    charges both parts in that order, and refunds what no call needs any more. For example, a call
+    reserves 60 J from the account and 40 J from the purse, and costs 70 J. The account then pays
+    60 J, and the purse pays 10 J and gets 30 J back.
 
     The balance falls as the process computes, so `rooms`, `room` and `free` call `settle_cpu_time`
     before they read it.

@@ -12,6 +12,12 @@ may use without paying, so that a snapshot or the copying back of its files can 
 `monitor.phase` cycles through `running`, `suspending`, `suspended` and `resuming`. `update` sends
 the request that leaves `running` while `is_due`, and the one that leaves `suspended` afterwards.
 The runner's reports make the other two steps.
+
+Suppose that a VM with ample funds and `on_broke = "pause"` keeps 1 J for rent, 1 J to sync its
+files and 2 J for the snapshot. It is frozen at 4 J, and `is_broke` a second later. Its reserve then
+falls to at most 0.5 J until it is on disk. It resumes above 7 J: the rent and three snapshots.
+
+`Suspension.hold` is the daemon's request. `entry.is_held` is unrelated, and means a `CallHold`.
 """
 
 from __future__ import annotations
@@ -237,7 +243,7 @@ class Suspension:
     def _check_pause(self, slot: Slot, market: Market) -> None:
         """Records whether a paused VM has to stay in memory, and when it has come to rest."""
         entry = self._entry
-        # Nobody repeats the pause of a held VM, so it tries again once it has been funded.
+        # Nobody repeats the pause of a `CallHold`, so it tries again once it has been funded.
         awaits_funds = self.pause_failure == _UNAFFORDABLE and not entry.job.is_paused_by_user
         if awaits_funds or not self._is_paused:
             self.pause_failure = ""

@@ -1,6 +1,10 @@
 """Makes relative paths in an attempt's directory lead to the project's files that it may read.
 
 Only `--dir` and the paths that a script spells out need a link, so most directories stay empty.
+
+For example, a judge reads `expected/1.txt`. Before it starts, all links into the project are
+removed, and `expected` is linked to the project's directory of that name. If the job has created
+an `expected`, that becomes `expected~`. The command's links never displace an existing entry.
 """
 
 from __future__ import annotations
@@ -60,6 +64,7 @@ def _script_names(files: Ownership, words: Sequence[str]) -> set[str]:
 def _judge_names(files: Ownership, words: Sequence[str]) -> set[str]:
     """Returns the top-level entries with the judge's code or data that its paths start with."""
     home = files.judge_home
+    # These sets hold top-level names: `tops` as the judge spells them, the rest as they exist.
     tops = {*_tops(NamedPaths(words)), *_tops_of_code(paths_of_code(files.judge_code))}
     entries = (*directories_of(files.judge_code), *matching(files.judge_code, home, TOP_LEVEL))
     code, data, tests = (top_names(one, home) for one in (entries, files.judge_data, files.tests))

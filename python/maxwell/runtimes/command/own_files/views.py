@@ -1,4 +1,9 @@
-"""Lists what the sandbox of a judged job shows of its project, and what that of its judge shows."""
+"""Lists what the sandbox of a judged job shows of its project, and what that of its judge shows.
+
+With the command `python agent.py` and the judge `python check.py key.json`, the command sees
+`agent.py` and its imports. A batch's judge sees those too, with `check.py` and `key.json`.
+A `hidden` path is covered even inside a `shown` directory or a `--dir`.
+"""
 
 from __future__ import annotations
 
@@ -68,9 +73,9 @@ def judge_view(files: Ownership) -> ProjectView:
     # The submitter's $PWD may lead through a link.
     ways = {one for name in named if name[0] == "/" for one in (Path(name), *Path(name).parents)}
     cwd = ATTEMPT_PATH if files.job.attempts_folder else None
-    own = {home, *files.judge_data, *members(files.judge_code)} - {
-        *map(real, list_files(files.job))
-    }
+    # The judge keeps its own files, but not the task list, even if it names that.
+    own = {home, *files.judge_data, *members(files.judge_code)}
+    own -= {*map(real, list_files(files.job))}
     hidden = batch_files(files, shown) - own if files.job.batch else set[Path]()
     return ProjectView(
         home=home,
@@ -93,15 +98,16 @@ def _needs_repository(files: Ownership) -> bool:
     if not files.job.batch or (project := str(files.project)) not in parents_of(folder):
         return True
     below = takewhile(lambda path: path != project, (folder, *parents_of(folder)))
-    has_own = any(map(has_git_entry, below))
+    has_own_repository = any(map(has_git_entry, below))
     return not files.job.attempts_folder and (
-        has_own or bool(tracking_repositories([files.folder]))
+        has_own_repository or bool(tracking_repositories([files.folder]))
     )
 
 
 def judge_secrets(files: Ownership) -> set[Path]:
     """Returns the judge's files and the tests, apart from those that the job is meant to have."""
     given = [real(entry.host) for entry in files.job.dirs]
+    # A `--dir` that contains the whole project does not give the job its judge's files.
     given = [path for path in given if not is_within(files.project, path)]
     packages = directories_of(matching(files.command_code, files.project, _PACKAGE_FILE))
     tests = files.tests.union(*map(tests_in, packages))

@@ -1,6 +1,11 @@
 """Keeps images within `--image-cache-max`, by evicting cached files or by waiting.
 
 All state is in files and their locks, so processes can share the store, and any may be killed.
+
+Each operation takes a new `Survey`, which divides the store into *fixed* images and evictable
+*entries*. With a limit of 10 GB, 4 GB of fixed images and a new image of 5 GB, the *room* for
+entries is 1 GB, and they are evicted, least recently used first, until the rest fit. If the room
+is negative, all are evicted, and the new image waits if a fixed one will become evictable.
 """
 
 from __future__ import annotations
@@ -73,7 +78,7 @@ class Survey:
         """The images that waiting will not make evictable."""
         fixed = self._staying | self._with_bases(self._in_use)
 
-        for image in cached:
+        for image in cached:  # A base counts as used whenever an image on top of it is.
             for digest in self._with_bases([image.digest]):
                 used_s[digest] = max(used_s.get(digest, 0), used_s[image.digest])
         # The second sort is stable, so an image goes before its base.
