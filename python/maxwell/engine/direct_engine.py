@@ -74,9 +74,7 @@ class DirectEngine(Engine):
         node, (spec,) = fleet.node, fleet.processes
         self.model = command_model(node)
         self.economy = Economy(fleet, idle_power_mw=0, has_rewards=False)
-        self.direct: Final = DirectScheduler(
-            self, self.model, has_power_cap=node.power_mw is not None
-        )
+        self.direct: Final = DirectScheduler(self)
         self.scheduler = self.direct
         self.processes = ProcessTable(LocalSlots(self.direct.slot))
         calls = None

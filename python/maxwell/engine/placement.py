@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell._native import Slot
-    from maxwell.config import NodeConfig
     from maxwell.engine.cells.handle import Cell
     from maxwell.engine.cells.pool import CellPool
     from maxwell.engine.core.process_state import ProcessEntry
@@ -60,13 +59,11 @@ class Placement(Subsystem):
         limits: HostLimits,
         gpus: GpuAssignment | None,
         listeners: JobListeners,
-        config: NodeConfig,
         horizon_uj: int | None,
     ) -> None:
         self._engine = engine
         self._processes = processes
         self._cells = cells
-        self._config = config
         self._horizon_uj = horizon_uj
         self._kills: list[tuple[str, ExitStatus]] = []
         self._cell_of: dict[int, Cell] = {}
@@ -326,7 +323,7 @@ class Placement(Subsystem):
 
     def send(self, entry: ProcessEntry, credits: int, cell: Cell) -> None:
         """Spawns a process on `cell` with a balance of `credits`."""
-        config, node = entry.config, self._config
+        config, node = entry.config, self._engine.config
         self._uncount(entry)
         entry.cell, self._cell_of[entry.pid] = cell.number, cell
         self._limits.add(entry, cell)

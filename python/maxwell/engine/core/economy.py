@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.market.prediction_rewards import Predicate, Stream
     from maxwell.market.resolver_interface import Resolver, ResolverState
-    from maxwell.market.rewards import Payout, Refusal
+    from maxwell.market.rewards import Payout
     from maxwell.records.ledger_types import Credits
 
 _GRANT_BIDDER: Final = 1 << 60  # These bits keep the kinds of `bidder_number` apart.
@@ -472,10 +472,6 @@ class Economy:
     def payer_of(self, account: str) -> str:
         """Returns the account that funded a grant, or `account` if it is not a grant."""
         return self.ledger.grants.payer_of(account)
-
-    def refusals(self) -> list[Refusal]:
-        """Returns the results that reward resolvers rejected since the last call."""
-        return self.rewards.take_refusals()
 
     def dropped_results_warning(self, names: Mapping[int, str]) -> str | None:
         """Returns a warning about results that were dropped without evaluation, if any."""

@@ -19,7 +19,6 @@ from maxwell.market.rent import RENT_PER_MIB, RENT_PER_PROCESS
 from maxwell.records.run_metrics import CellRecord
 
 if TYPE_CHECKING:
-    from maxwell.energy import EnergyModel
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
@@ -41,12 +40,12 @@ class DirectScheduler:
 
     entry: ProcessEntry
 
-    def __init__(self, engine: EngineContext, model: EnergyModel, *, has_power_cap: bool) -> None:
+    def __init__(self, engine: EngineContext) -> None:
         self._engine = engine
         self._ledger = engine.economy.ledger
-        self._tariff = command_tariff(model, engine.config)
+        self._tariff = command_tariff(engine.model, engine.config)
         self._measured_uj = 0  # The energy that was charged at measured, not modelled, power.
-        self.has_power_cap: Final = has_power_cap
+        self.has_power_cap: Final = engine.economy.has_power_cap
         self.slot: Final = CommandSlot(pid=PID)
         self.readable: list[int] = []
         self.overrun_max_uj = 0

@@ -91,7 +91,7 @@ class ResultSubsystem(Subsystem):
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Logs rejected results."""
         del slots
-        for refusal in self._engine.economy.refusals():
+        for refusal in self._engine.economy.rewards.take_refusals():
             entry = self._processes.known.get(int(refusal.process))
             self._engine.journal.event(
                 "refused_result",
