@@ -6,7 +6,7 @@ They travel beside the process's own bill, as `preload_bill`, to the usage repor
 and the batch's totals.
 
 The CPU time of shared processes belongs in `ProcessDriver.cpu_ns`. Charges that are added after the
-batch's last exit on this node are never collected, so sample the processes before each `collect`.
+batch's last exit on this node are never collected, so `before_exit` samples the processes first.
 
 A *launcher*, such as `uv run`, is first run once to learn which Python it starts.
 """
@@ -56,7 +56,6 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.drivers.process.launch_setup import LaunchSpec
-    from maxwell.runtimes.command.confine.bubblewrap_sandbox import SandboxedCommand
     from maxwell.runtimes.command.fork_client import ForkClient
 
 PROFILES_MAX: Final = 16
@@ -73,31 +72,12 @@ _TOO_MANY_PROFILES: Final = (
 )
 
 
-class SharedBill:
-    """The unpaid charges for a batch's shared processes on this node."""
-
-    def __init__(self, engine: EngineContext) -> None:
-        self._energy = engine.energy
-        self._owed: PreloadBill | None = None
-
-    def add(self, energy_uj: int, rent_credits: int) -> None:
-        """Records usage since the last call."""
-        assert min(energy_uj, rent_credits) >= 0, "BUG: a shared process's usage has decreased"
-        if energy_uj or rent_credits:
-            self._owed = add_preload_bills(self._owed, PreloadBill(energy_uj, rent_credits))
-            self._energy.shared_uj += energy_uj
-
-    def collect(self, entry: ProcessEntry) -> None:
-        """Hands the debt to a process of the batch whose lease is about to close."""
-        entry.bill.preload = add_preload_bills(entry.bill.preload, self._owed)
-        self._owed = None
-
-
 class _Batch:
     """The shared processes of one batch."""
 
-    def __init__(self, bill: SharedBill) -> None:
-        self.bill: Final = bill
+    def __init__(self) -> None:
+        self.owed: PreloadBill | None = None
+        """Their charges on this node that no process has taken yet."""
         self.preloaders: Final[dict[Profile, Preloader]] = {}
         self.launchers: Final[dict[LauncherProfile, Launcher]] = {}
         self.pids: Final[set[int]] = set()
@@ -180,7 +160,7 @@ class PreloadSubsystem(Subsystem):
         """Calls `start` when the job can be forked, or cannot be. It is dropped if the job ends."""
         name = entry.config.batch_name
         if name not in self._batches:
-            self._batches[name] = _Batch(SharedBill(self._engine))
+            self._batches[name] = _Batch()
         batch = self._batches[name]
         batch.pids.add(entry.pid)
         batch.explains = entry.config.preload
@@ -236,7 +216,7 @@ class PreloadSubsystem(Subsystem):
 
     def _fork(self, job: _Job, command: PythonCommand) -> None:
         launch = job.launch
-        preloader = self._preloader(job.batch, job.entry, command, job.cwd, launch.sandboxed)
+        preloader = self._preloader(job, command)
         if isinstance(preloader, str):
             job.start_ordinarily(preloader)
             return
@@ -248,19 +228,13 @@ class PreloadSubsystem(Subsystem):
 
         preloader.add(job.entry, start)
 
-    def _preloader(
-        self,
-        batch: _Batch,
-        entry: ProcessEntry,
-        command: PythonCommand,
-        cwd: str,
-        sandboxed: SandboxedCommand | None,
-    ) -> Preloader | str:
+    def _preloader(self, job: _Job, command: PythonCommand) -> Preloader | str:
         """Returns the preloader of a job's profile, or why it has none."""
-        node, cores = self._engine.config, entry.config.cores
+        batch, sandboxed = job.batch, job.launch.sandboxed
+        node, cores = self._engine.config, job.entry.config.cores
         if cores == ALL_CORES or node.scheduler != "freezer":
             cores = node.cells
-        profile = profile_of(entry, command, cwd, cores)
+        profile = profile_of(job.entry, command, job.cwd, cores)
         if isinstance(profile, str):
             return profile
         if sandboxed and (obstacle := sharing_obstacle(sandboxed, command.interpreter)):
@@ -284,12 +258,16 @@ class PreloadSubsystem(Subsystem):
             selector=self._selector,
             empty_directory=self.directory / "empty",
             warn=batch.warn,
-            charge=partial(self._charge, batch.bill),
+            charge=partial(self._charge, batch),
         )
 
-    def _charge(self, bill: SharedBill, cpu_ns: int, rent_credits: int) -> None:
+    def _charge(self, batch: _Batch, cpu_ns: int, rent_credits: int) -> None:
         self.cpu_ns += cpu_ns
-        bill.add(cpu_ns * self.power_mw // PPM, rent_credits)
+        energy_uj = cpu_ns * self.power_mw // PPM
+        assert min(energy_uj, rent_credits) >= 0, "BUG: a shared process's usage has decreased"
+        if energy_uj or rent_credits:
+            batch.owed = add_preload_bills(batch.owed, PreloadBill(energy_uj, rent_credits))
+            self._engine.energy.shared_uj += energy_uj
 
     def poll(self) -> None:
         """Handles messages, and starts the jobs that need wait no longer."""
@@ -321,7 +299,8 @@ class PreloadSubsystem(Subsystem):
         batch.last_exit_ns = self._engine.clock.elapsed_ns
         for preloader in batch.preloaders.values():
             preloader.measure()
-        batch.bill.collect(entry)
+        entry.bill.preload = add_preload_bills(entry.bill.preload, batch.owed)
+        batch.owed = None
         entry.warnings += batch.take_warnings()
 
     def end_batch(self, name: str) -> None:
