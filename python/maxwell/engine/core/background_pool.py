@@ -8,6 +8,8 @@ import threading
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from maxwell.errors import InternalError, MaxwellError
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -58,3 +60,13 @@ class BackgroundPool:
                     return
                 task = self._tasks.popleft()
             task()
+
+
+def result_or_error[T](work: Callable[[], T], activity: str) -> T | OSError | MaxwellError:
+    """Runs a background task. Any other exception becomes an `InternalError` about `activity`."""
+    try:
+        return work()
+    except (OSError, MaxwellError) as error:
+        return error
+    except Exception as error:
+        return InternalError(f"{activity}: {type(error).__name__}: {error}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import re
+from contextlib import suppress
 from itertools import islice
 from typing import Final, cast
 
@@ -84,8 +85,6 @@ def _read_rows(text: str, delimiter: str) -> list[list[str]]:
     """Returns the first rows that are not blank, up to any that cannot be parsed."""
     rows: list[list[str]] = []
     reader = csv.reader(io.StringIO(text), delimiter=delimiter)
-    try:
+    with suppress(csv.Error):  # A field exceeds the module's size limit.
         rows.extend(islice((row for row in reader if "".join(row).strip()), _ROWS_MAX))
-    except csv.Error:  # A field exceeds the module's size limit.
-        return rows
     return rows

@@ -60,7 +60,7 @@ class Prover:
         self._arguments = [str(memory_bytes), str(directory), *digests]
         self._environ = dict(environ)
         self._priority_jobs: deque[tuple[JobKey, Job]] = deque()
-        self._lanes: dict[str, deque[tuple[JobKey, Job]]] = {}
+        self._lanes: dict[str, deque[tuple[JobKey, Job]]] = {}  # None of them is empty.
         self._done: deque[tuple[JobKey, JobResult]] = deque()
         self._running: JobKey | None = None
         self._changed = threading.Condition()
@@ -187,14 +187,11 @@ class Prover:
         self._process.kill()
         self._process.wait()
 
-    def _has_jobs(self) -> bool:
-        return bool(self._priority_jobs) or any(self._lanes.values())
-
     def _next(self) -> tuple[JobKey, Job]:
         """Pops the next job: priority jobs first, then the other queues in round-robin order."""
         if self._priority_jobs:
             return self._priority_jobs.popleft()
-        lane = next(name for name, jobs in self._lanes.items() if jobs)
+        lane = next(iter(self._lanes))
         jobs = self._lanes.pop(lane)
         item = jobs.popleft()
         if jobs:
@@ -204,7 +201,7 @@ class Prover:
     def _serve(self) -> None:
         while True:
             with self._changed:
-                self._changed.wait_for(lambda: self._has_jobs() or self._closing)
+                self._changed.wait_for(lambda: self._priority_jobs or self._lanes or self._closing)
                 if self._closing:
                     return
                 key, job = self._next()

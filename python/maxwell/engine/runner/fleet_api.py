@@ -60,9 +60,8 @@ class Process:
     @property
     def outcome(self) -> str | None:
         """The process's outcome, or None if it has not exited."""
-        if self.record is not None:
-            return self.record.outcome
-        return None if self.view is None else self.view.outcome
+        status = self.record or self.view
+        return None if status is None else status.outcome
 
     @property
     def cause(self) -> str | None:
@@ -73,9 +72,8 @@ class Process:
     @property
     def energy_uj(self) -> int:
         """Energy metered so far, in microjoules."""
-        if self.record is not None:
-            return self.record.energy_uj
-        return 0 if self.view is None else self.view.energy_uj
+        status = self.record or self.view
+        return 0 if status is None else status.energy_uj
 
     @property
     def balance_credits(self) -> int:

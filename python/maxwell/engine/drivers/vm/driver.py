@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 from msgspec.structs import replace
 
 from maxwell.config.schema import ALL_CORES
-from maxwell.engine.core.background_pool import BackgroundPool
+from maxwell.engine.core.background_pool import BackgroundPool, result_or_error
 from maxwell.engine.core.process_state import STATES
 from maxwell.engine.core.result_queue import ResultQueue
 from maxwell.engine.drivers.process.driver import ProcessDriver
@@ -55,7 +55,7 @@ from maxwell.engine.drivers.vm.suspension import (
     delete_checkpoint,
     suspend_error,
 )
-from maxwell.errors import InternalError, MaxwellError, NodeError, VmError
+from maxwell.errors import MaxwellError, NodeError, VmError
 from maxwell.records.exit_status import JOB_TIMEOUT, NODE_SHUTDOWN, ExitStatus
 from maxwell.units import NS_PER_S
 
@@ -93,13 +93,12 @@ class _Prepared(NamedTuple):
     launch: LaunchSpec
 
 
-class _Vm:
+class _Vm(NamedTuple):
     """The state that a running VM has in addition to its process tree."""
 
-    def __init__(self, tree: CommandTree, monitor: VmMonitor, suspension: Suspension) -> None:
-        self.tree: Final = tree
-        self.monitor: Final = monitor
-        self.suspension: Final = suspension
+    tree: CommandTree
+    monitor: VmMonitor
+    suspension: Suspension
 
 
 class VmDriver(ProcessDriver):
@@ -224,13 +223,7 @@ class VmDriver(ProcessDriver):
         submit()
 
     def _run_in_background(self, pid: int, prepare: Callable[[], _Prepared]) -> None:
-        try:
-            self._results.put((pid, prepare()))
-        except (OSError, MaxwellError) as error:
-            self._results.put((pid, error))
-        except Exception as error:
-            message = f"preparing a VM: {type(error).__name__}: {error}"
-            self._results.put((pid, InternalError(message)))
+        self._results.put((pid, result_or_error(prepare, "preparing a VM")))
 
     def _find_machine(self, entry: ProcessEntry) -> PreparedVm:
         if entry.vm is not None and (checkpoint := entry.vm.checkpoint) is not None:

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from maxwell.engine.core.background_pool import BackgroundPool
+from maxwell.engine.core.background_pool import BackgroundPool, result_or_error
 from maxwell.engine.core.result_queue import ResultQueue
 from maxwell.engine.drivers.process.state_machine import start_failure
 from maxwell.engine.drivers.vm.launch_setup import UNKNOWN_DIGEST
-from maxwell.errors import InternalError, MaxwellError, VmError
+from maxwell.errors import MaxwellError, VmError
 from maxwell.records.judging import NOT_SCORED
 
 if TYPE_CHECKING:
@@ -75,12 +75,7 @@ class ImageHolds:
         return False
 
     def _run_in_background(self, request: _Request) -> None:
-        try:
-            result = _obtain(request.entry)
-        except (OSError, MaxwellError) as error:
-            result = error
-        except Exception as error:
-            result = InternalError(f"obtaining an image: {type(error).__name__}: {error}")
+        result = result_or_error(partial(_obtain, request.entry), "obtaining an image")
         self.results.put((request, result))
 
     def poll(self) -> None:
