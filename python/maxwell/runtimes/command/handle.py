@@ -61,6 +61,7 @@ class SupervisorChannel:
 
     Attributes:
         is_asleep: whether the supervisor of an idle job has stopped sampling; see `wake`.
+        cgroup: the command's cgroup, once the supervisor has reported one.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -71,7 +72,7 @@ class SupervisorChannel:
         self.cpu_ns = 0  # The total of the command's process tree, as last reported.
         self.own_cpu_ns = 0  # That of the supervisor itself.
         self.erasure = Erasure()
-        self._group: Cgroup | None = None
+        self.cgroup: Cgroup | None = None
         self._main_pid = 0
         self._has_cleaned_up = False  # The supervisor has reported that no process is left.
         self._has_exited = False  # `close` has finished.
@@ -146,11 +147,6 @@ class SupervisorChannel:
     def closed(self) -> bool:
         return self._reports.closed
 
-    @property
-    def cgroup(self) -> Cgroup | None:
-        """The command's cgroup, once the supervisor has reported one."""
-        return self._group
-
     def has_command_exited(self) -> bool:
         """Asks Linux whether the main process has exited, which the supervisor reports later."""
         return self._main_pid > 0 and has_exited(self._main_pid)
@@ -162,7 +158,7 @@ class SupervisorChannel:
             match report:
                 case ("group", int(version), bytes(accounting), *others):
                     paths = cast("list[bytes | None]", others)
-                    self._group = Cgroup.from_address(version, accounting, *paths)
+                    self.cgroup = Cgroup.from_address(version, accounting, *paths)
                 case ("ready", int(main_pid), _):
                     self._main_pid = main_pid
                     reports.append(report)
@@ -181,11 +177,11 @@ class SupervisorChannel:
                     reports.append(report)
                 case _:
                     reports.append(report)
-        if self.closed and self._group is not None and not self._has_cleaned_up:
+        if self.closed and self.cgroup is not None and not self._has_cleaned_up:
             # The supervisor and its watchdog may both have been killed.
-            self._group.kill_and_wait(time.monotonic() + KILL_TIMEOUT_S)
-            self._group.remove()
-            self._group = None
+            self.cgroup.kill_and_wait(time.monotonic() + KILL_TIMEOUT_S)
+            self.cgroup.remove()
+            self.cgroup = None
         return reports
 
     def _wait(self) -> None:
@@ -200,7 +196,7 @@ class SupervisorChannel:
             main: the command's PID.
             core_pj_per_ns: the power draw of a busy core.
         """
-        freezer = _signal_settings(main) if self._group is None else _cgroup_settings(self._group)
+        freezer = _signal_settings(main) if self.cgroup is None else _cgroup_settings(self.cgroup)
         return None if freezer is None else {"hold": freezer, "core_pj_per_ns": core_pj_per_ns}
 
     def allow(self, ceiling_ns: int, notice_ns: int) -> None:

@@ -194,16 +194,9 @@ def _machine(
     boot = boot_files(progress)
     if image.base and backend.monitor != "qemu" and read_delta(root := file_system_of(image.path)):
         make_whole(root)  # The monitor has changed since the build.
-    return Machine(
-        backend=backend,
-        kernel=str(boot.kernel),
-        initramfs=str(boot.initramfs),
-        boot_digest=boot.digest,
-        root=str(image.path),
-        image_digest=image.digest,
-        memory_mib=memory_mib,
-        vcpus=vcpus,
-        disk_bytes=disk_bytes,
+    machine = boot.machine(backend, memory_mib=memory_mib, disk_bytes=disk_bytes)
+    return msgspec.structs.replace(
+        machine, root=str(image.path), image_digest=image.digest, vcpus=vcpus
     )
 
 

@@ -35,7 +35,7 @@ from maxwell.runtimes.vm.timeout import STEP_S, ActiveTimeout
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.runtimes.vm.files.pending import Missing
+    from maxwell.runtimes.vm.files.change_applier import Missing
     from maxwell.runtimes.vm.monitors.base import Monitor
     from maxwell.runtimes.vm.spec import Progress
 

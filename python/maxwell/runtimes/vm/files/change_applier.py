@@ -11,11 +11,10 @@ import os
 import stat
 import zlib
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.errors import VmError
 from maxwell.runtimes.vm.disk.result_space import ResultSpace
-from maxwell.runtimes.vm.files.pending import PendingFiles
 from maxwell.runtimes.vm.files.share_tree import ENTRIES_MAX
 from maxwell.runtimes.vm.files.stream import Kind, invalid_stream
 from maxwell.runtimes.vm.files.write_policy import admit
@@ -43,6 +42,42 @@ _RECOVERY_FACTOR: Final = 4
 """Raises those limits for a recovery, to more entries than a disk of the default size holds."""
 FSYNCS_MAX: Final = 256
 """More entries are flushed with one `syncfs`, which also waits for other processes' data."""
+_PENDING_BYTES_MAX: Final = 64 << 20
+"""Limit on the memory for `PendingFiles`. It holds 400,000 paths of 60 characters."""
+_PENDING_ENTRY_BYTES: Final = 100
+
+
+class Missing(NamedTuple):
+    """The changed files and symlinks that have not reached the host."""
+
+    paths: list[str]
+    """Relative to the working directory; absolute in other shares. The guest chose the names."""
+    is_complete: bool
+    """Whether the guest has listed all of them."""
+
+
+class PendingFiles:
+    """The files that one change set has announced but not delivered.
+
+    Attributes:
+        is_listed: whether the guest has ended the list.
+    """
+
+    def __init__(self) -> None:
+        self.is_listed = False
+        self._paths: dict[str, None] = {}
+        self._bytes = 0
+
+    def add(self, path: str) -> None:
+        self._bytes += _PENDING_ENTRY_BYTES + len(path) * (1 if path.isascii() else 4)
+        if self._bytes <= _PENDING_BYTES_MAX:
+            self._paths[path] = None
+
+    def discard(self, path: str) -> None:
+        self._paths.pop(path, None)
+
+    def missing(self) -> Missing:
+        return Missing(list(self._paths), self.is_listed and self._bytes <= _PENDING_BYTES_MAX)
 
 
 class UnflushedEntries:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from maxwell.errors import VmError
-from maxwell.runtimes.vm.files.change_applier import ChangeApplier
+from maxwell.runtimes.vm.files.change_applier import ChangeApplier, Missing
 from maxwell.runtimes.vm.files.share_tree import originals, relative_paths
 from maxwell.runtimes.vm.files.stream import ChangeParser, Kind, Record
 from maxwell.runtimes.vm.files.write_policy import share_writer
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from maxwell.runtimes.vm.disk.base_image import BaseIndex
-    from maxwell.runtimes.vm.files.pending import Missing
     from maxwell.runtimes.vm.spec import Share
     from maxwell.util.file_trees.write_back.writer import WriteBack
 
