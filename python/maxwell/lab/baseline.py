@@ -105,7 +105,7 @@ class BaselineRunner:
             wall_ns = time.monotonic_ns() - started_ns
             used_ns = [worker.cpu_ns() for worker in self._workers]
             startup_ns = sum(worker.startup_ns for worker in self._workers)
-        control_ns = time.process_time_ns() - control_start_ns + startup_ns + self._zygote_ns
+        control_ns = time.process_time_ns() - control_start_ns + startup_ns
         return self._side(used_ns, wall_ns, control_ns)
 
     # Startup.
@@ -143,7 +143,6 @@ class BaselineRunner:
                 env=child_environment(),
                 start_new_session=True,
             )
-        self._zygote_ns = 0
         self._stack.callback(self._kill)
         for write_fd in write_fds:
             os.close(write_fd)

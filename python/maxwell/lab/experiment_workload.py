@@ -107,7 +107,12 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             ("leeches", self.leeches, 0, LEECHES_MAX),
             ("seed", self.seed, 0, SEED_MAX),
             ("joules per core", self.joules_per_core, 0.5, JOULES_PER_CORE_MAX),
-            ("joules per core for the other schedulers", self._others, 0.5, JOULES_PER_CORE_MAX),
+            (
+                "joules per core for the other schedulers",
+                self.others_joules,
+                0.5,
+                JOULES_PER_CORE_MAX,
+            ),
             ("cores", self.cores, 1, usable),
         ):
             # The negated comparison also rejects NaN.
@@ -120,7 +125,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         return self
 
     @property
-    def _others(self) -> float:
+    def others_joules(self) -> float:
+        """Joules per core for schedulers other than `market` and `metered`."""
         override = self.others_joules_per_core
         return self.joules_per_core if override is None else override
 
@@ -132,7 +138,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def others_target_uj(self) -> int:
         """Total energy at which a run ends, for schedulers other than `market` and `metered`."""
-        return round(self._others * 1_000_000) * self.cores
+        return round(self.others_joules * 1_000_000) * self.cores
 
     @property
     def first(self) -> int:

@@ -19,6 +19,8 @@ import threading
 import time
 from typing import TYPE_CHECKING, Final
 
+from maxwell.util.fdio import write_all
+
 if TYPE_CHECKING:
     import wasmtime
 
@@ -134,9 +136,7 @@ def start_drain_thread(ring: ReportRing | None, descriptor: int) -> None:
             # the call and continued after the timeout.
             time.sleep(DRAIN_S)
             flush_requested = FLUSH in signal.sigpending()
-            rest = memoryview(ring.drain())
-            while rest:
-                rest = rest[os.write(descriptor, rest) :]
+            write_all(descriptor, ring.drain())
             if flush_requested:
                 signal.sigwait({FLUSH})
                 os.kill(os.getpid(), signal.SIGSTOP)

@@ -77,6 +77,7 @@ def scientist_vs_leech(
     from maxwell.engine.drivers.wasm.calibration import energy_model
 
     model = energy_model(NodeConfig(cells=plan.cores), cells=plan.cores)
+    others = msgspec.structs.replace(plan, joules_per_core=plan.others_joules)
     done: dict[str, Side] = {}
     solo_uj, interrupted = 0, False
     try:
@@ -84,7 +85,7 @@ def scientist_vs_leech(
         solo_uj = solo_cost(plan, model)
         for side in chosen:
             _notify_side(on_side, side)
-            side_plan = plan if side in (OURS, BASELINE) else _secondary_plan(plan)
+            side_plan = plan if side in (OURS, BASELINE) else others
             done[side] = run_side(
                 side,
                 side_plan,
@@ -113,13 +114,6 @@ def scientist_vs_leech(
         sides=done,
         interrupted=interrupted,
     )
-
-
-def _secondary_plan(plan: Plan) -> Plan:
-    """Returns the plan with the energy target for schedulers other than `market` and `metered`."""
-    override = plan.others_joules_per_core
-    joules = plan.joules_per_core if override is None else override
-    return msgspec.structs.replace(plan, joules_per_core=joules)
 
 
 def run_side(

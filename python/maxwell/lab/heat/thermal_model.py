@@ -107,8 +107,6 @@ class Plant:
         self.off = np.zeros(nodes, dtype=bool)
         self.throttled = np.zeros(nodes, dtype=bool)
         self.fan_dead = np.zeros(nodes, dtype=bool)
-        self.fan_ratio = np.ones(nodes)
-        """Heat sink resistance multiplier, for modelling degraded fans."""
         position = np.arange(nodes) / max(nodes, 1)
         self.supply_c = model.supply_c + model.aisle_k * np.sin(2 * np.pi * position)
         self.fan = full(nodes, model.fan_nominal)
@@ -143,7 +141,7 @@ class Plant:
         heat = base + self.dynamic_w
         self.power_w = heat + self.fan_w
         self.inlet_c = self.supply_c + self._recirculated(self.power_w)
-        resistance = m.sink_r_k_per_w * (self._air() / m.fan_nominal) ** -0.8 * self.fan_ratio
+        resistance = m.sink_r_k_per_w * (self._air() / m.fan_nominal) ** -0.8
         resistance = np.where(
             self.fan_dead, m.sink_r_k_per_w * m.dead_fan_resistance_ratio, resistance
         )

@@ -37,7 +37,7 @@ class UdpTransport(DatagramLink, asyncio.DatagramProtocol):
         directory: PeerDirectory,
         *,
         seeds: tuple[Address, ...] = (),
-        on_decision: Callable[[Decision], None] | None = None,
+        on_decision: Callable[[Decision], None],
         on_other: Callable[[int, int, bytes], None] | None = None,
         loss: float = 0.0,
         rng: random.Random | None = None,
@@ -93,8 +93,7 @@ class UdpTransport(DatagramLink, asyncio.DatagramProtocol):
         for timer in timers:
             self._schedule_timer(timer)
         for decision in decisions:
-            if self._on_decision is not None:
-                self._on_decision(decision)
+            self._on_decision(decision)
 
     def _schedule_timer(self, timer: Timer) -> None:
         def due() -> None:

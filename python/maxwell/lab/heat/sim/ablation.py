@@ -18,6 +18,8 @@ from maxwell.lab.heat.sim.run import run_config, sim_config
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
+    from maxwell.lab.heat.sim.metrics import HeatReport
+
 UTILISATIONS: Final = (0.65, 0.75, 0.85, 0.90)
 FAIL_RATIO: Final = 0.05
 """The fraction of nodes that fail."""
@@ -79,49 +81,34 @@ def run_ablation(
         progress: called with a status message before each row is computed.
     """
     for utilisation in UTILISATIONS:
-        kept: dict[str, list[float]] = {}
-        rows: list[tuple[str, list[dict[str, float | None]]]] = []
+        reports: dict[str, list[HeatReport]] = {policy: [] for policy in ABLATION}
         for policy in ABLATION:
             if progress is not None:
                 progress(f"utilisation {utilisation:.2f}, {policy}, {seeds} seeds")
-            reports: list[dict[str, float | None]] = []
             for seed in range(1, seeds + 1):
                 config = sim_config(
                     nodes=nodes, scenario=scenario, policy=policy, seed=seed,
                     utilisation=utilisation, fail_ratio=FAIL_RATIO,
                 )  # fmt: skip
-                report, _ = run_config(config)
-                reports.append(msgspec.to_builtins(report))
-            kept[policy] = [float(r["value_kept_ratio"] or 0) for r in reports]
-            rows.append((policy, reports))
-        for policy, reports in rows:
-            yield _row(utilisation, policy, reports, kept[policy], kept[REFERENCE])
+                reports[policy].append(run_config(config)[0])
+        for policy in ABLATION:
+            yield _row(utilisation, policy, reports[policy], reports[REFERENCE])
 
 
-def _row(
-    utilisation: float,
-    policy: str,
-    reports: list[dict[str, float | None]],
-    kept: list[float],
-    base: list[float],
-) -> Row:
-    def column(name: str) -> list[float]:
-        return [float(value) for r in reports if (value := r[name]) is not None]
-
-    shed = column("shed90_after_fault_s")
-    frozen = [float((r["frozen_distress"] or 0) + (r["frozen_price"] or 0)) for r in reports]
-    paired = [a - b for a, b in zip(kept, base, strict=True)]
+def _row(utilisation: float, policy: str, reports: list[HeatReport], base: list[HeatReport]) -> Row:
+    shed = [r.shed90_after_fault_s for r in reports if r.shed90_after_fault_s is not None]
+    paired = [a.value_kept_ratio - b.value_kept_ratio for a, b in zip(reports, base, strict=True)]
     return Row(
         utilisation=utilisation,
         policy=policy,
-        value_kept_ratio=interval(kept),
+        value_kept_ratio=interval([r.value_kept_ratio for r in reports]),
         value_lost_vs_forced=interval(paired),
         shed90_after_fault_s=interval(shed),
         never_shed=len(reports) - len(shed),
-        peak_failing_c=interval(column("peak_failing_c")),
-        peak_failing_max_c=max(column("peak_failing_c")),
-        peak_absorber_max_c=max(column("peak_absorber_c")),
-        refusals=interval(column("refusals")),
-        frozen=interval(frozen),
-        moves_per_process_min=interval(column("moves_per_process_min")),
+        peak_failing_c=interval([r.peak_failing_c for r in reports]),
+        peak_failing_max_c=max(r.peak_failing_c for r in reports),
+        peak_absorber_max_c=max(r.peak_absorber_c for r in reports),
+        refusals=interval([r.refusals for r in reports]),
+        frozen=interval([r.frozen_distress + r.frozen_price for r in reports]),
+        moves_per_process_min=interval([r.moves_per_process_min for r in reports]),
     )

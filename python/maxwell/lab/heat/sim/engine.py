@@ -35,7 +35,7 @@ from maxwell.lab.heat.thermal_model import Plant, PlantModel, band_matrix_row
 if TYPE_CHECKING:
     from maxwell.heat.controller import HeatNode
     from maxwell.heat.events import Decision
-    from maxwell.heat.gossip_entry import Entry, State
+    from maxwell.heat.gossip_entry import Entry
 
 TICK_MS: Final = 100
 READINGS_PER_S: Final = 2
@@ -452,7 +452,3 @@ class Simulation:
                 self.value_all_w += exp(process.ln_value) * (watts - process.watts)
                 self.watts_all += watts - process.watts
                 process.watts = watts
-
-    def states(self) -> list[State]:
-        """Returns every node's state."""
-        return [node.machine.state for node in self.nodes]

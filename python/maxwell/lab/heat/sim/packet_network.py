@@ -28,7 +28,6 @@ class Network:
         "bytes_sent",
         "dead",
         "off",
-        "packets",
     )
 
     def __init__(self, scenario: Scenario, nodes: int, rng: Random) -> None:
@@ -36,7 +35,6 @@ class Network:
         self._rng = rng
         self._half = nodes // 2
         self.bytes_sent = 0
-        self.packets = 0
         self.off = scenario.gossip_off
         self.dead: frozenset[int] = frozenset()
         """Disconnected nodes, which neither send nor receive."""
@@ -46,7 +44,6 @@ class Network:
         """Returns the times at which a packet arrives: none, one, or two when it is duplicated."""
         if source in self.dead:
             return ()
-        self.packets += 1
         self.bytes_sent += size + OVERHEAD_BYTES
         random = self._rng.random
         if self.off or target in self.dead or random() < self._scenario.loss:
