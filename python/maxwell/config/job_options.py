@@ -22,9 +22,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from maxwell.config.discounts import read_discounts
-from maxwell.config.fallback_price import read_fallback_price
 from maxwell.config.model_servers import read_model_servers
 from maxwell.config.sandbox import read_allow_hosts
+from maxwell.units import parse_cost_microusd
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -162,6 +162,23 @@ def _duration_or_zero(table: Table, key: str) -> int | None:
 
 def _cost_or_zero(table: Table, key: str) -> int | None:
     return 0 if is_bare_zero(table.raw(key)) else table.cost_microusd(key)
+
+
+def _fallback_price(table: Table, key: str) -> tuple[int, int] | None:
+    """Returns the micro-dollars per million input and output tokens; None after an error."""
+    parts = table.text(key, default="").split(",")
+    if len(parts) != 2:
+        table.reject(
+            key,
+            "expected two prices, for a million input and a million output tokens",
+            code="MX1004",
+            hint='use a value such as "15USD,75USD"',
+        )
+        return None
+    with table.collecting_at(key):
+        input_price, output_price = (parse_cost_microusd(part.strip(), what=key) for part in parts)
+        return input_price, output_price
+    return None
 
 
 def _replay(table: Table, key: str) -> object:
@@ -403,7 +420,7 @@ JOB_OPTIONS: Final = (
             repeats=True),
     ),
     JobOption(
-        "fallback_price", read=read_fallback_price, field="fallback_price_microusd",
+        "fallback_price", read=_fallback_price, field="fallback_price_microusd",
         workload="command",
         flag=Flag("--fallback-price", "IN,OUT", MODELS, "run submit race",
             "Price of a million input and output tokens of a model that has no known price, such "
