@@ -96,11 +96,9 @@ class CpuMeter:
     def __init__(
         self,
         *,
-        host: HostPaths | None = None,
         parent_ns: Callable[[], int] = time.process_time_ns,
         children_ns: Callable[[], int] | None = None,
     ) -> None:
-        self._host = HostPaths() if host is None else host
         self._parent_ns = parent_ns
         self._children_ns = children_cpu_ns if children_ns is None else children_ns
         self._parent_start_ns = parent_ns()
@@ -108,7 +106,7 @@ class CpuMeter:
         self._cells: dict[int, ProcessCpuClock] = {}
         self._removed_ns = 0
         self._helpers_ns = 0
-        self._running_helper_ns: Callable[[], int] | None = None
+        self._running_helper_ns: Callable[[], int] = int
         self._trees_ns: Callable[[], int] = int
         self._overhead_ns: Callable[[], int] = int
 
@@ -137,7 +135,7 @@ class CpuMeter:
         """Starts counting a worker process's CPU time, including the time already used."""
         if pid in self._cells:
             raise InternalError(f"worker process {pid} is already registered with the CPU meter")
-        self._cells[pid] = ProcessCpuClock(pid, host=self._host) if clock is None else clock
+        self._cells[pid] = ProcessCpuClock(pid) if clock is None else clock
 
     def remove_cell(self, pid: int) -> int:
         """Unregisters an exited worker (cell) and returns its final CPU time in ns.
@@ -154,7 +152,7 @@ class CpuMeter:
         return last
 
     def __call__(self) -> CpuTimes:
-        running_ns = 0 if self._running_helper_ns is None else self._running_helper_ns()
+        running_ns = self._running_helper_ns()
         children = self._children_ns() - self._children_start_ns - self._removed_ns + running_ns
         children += self._overhead_ns()
         # An exited cell's clock may differ from rusage by a tick, so enforce monotonicity.

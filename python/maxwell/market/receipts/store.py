@@ -88,12 +88,10 @@ class ReceiptFile:
     def _fail(self, sink: Sink, why: str) -> None:
         self._failure = why
         self.lost += 1
-        self._sink = None
         # If truncation fails, the reader detects the partial last item.
         with suppress(OSError):
             sink.truncate(self._bytes)
-        with suppress(OSError):
-            sink.close()
+        self.close()
 
     def close(self) -> None:
         """Closes the file. Idempotent."""

@@ -246,7 +246,7 @@ def _read_batch(payload: bytes, what: str, state: VerifiedState) -> Batch:
     try:
         return read_batch(payload, what=what)
     except BadReceipt as error:
-        if sha256(payload).digest() == sha256(state.opening.encoded()).digest():
+        if payload == state.opening.encoded():
             raise BadReceipt(f"{what} duplicates the opening statement", code="MX1608") from error
         raise
 

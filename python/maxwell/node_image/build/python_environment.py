@@ -13,6 +13,7 @@ from maxwell.node_image.build.cache import cached_stage
 from maxwell.node_image.build.interpreter import PYTHON
 from maxwell.runtimes.vm.images.chroot import run_in_tree
 from maxwell.runtimes.vm.images.pip import pip_install
+from maxwell.util.install_hints import DISTRIBUTION
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -20,7 +21,6 @@ if TYPE_CHECKING:
     from maxwell.runtimes.vm.spec import Progress
 
 PREFIX: Final = "/opt/maxwell"
-_DISTRIBUTION: Final = "maxwell-hypervisor"
 _PACKAGE: Final = Path(__file__).parents[2]
 _REQUIREMENT: Final = re.compile(r"([\w.-]+)[^;]*")
 _EXTRA: Final = re.compile(r"""extra\s*==\s*['"]([\w.-]+)""")
@@ -35,14 +35,14 @@ sys.exit(main())
 
 def requirements(extras: Sequence[str]) -> list[str]:
     """Returns Maxwell's dependencies, pinned to the installed versions where there are any."""
-    known = metadata.metadata(_DISTRIBUTION).get_all("Provides-Extra") or []
+    known = metadata.metadata(DISTRIBUTION).get_all("Provides-Extra") or []
     for extra in extras:
         if extra not in known:
             raise ConfigError(
                 f"invalid --extra: {extra!r}", code="MX1001", hint=choices_hint(extra, known)
             )
     found: set[str] = set()
-    for line in metadata.requires(_DISTRIBUTION) or []:
+    for line in metadata.requires(DISTRIBUTION) or []:
         extra, match = _EXTRA.search(line), _REQUIREMENT.match(line)
         if match and (extra is None or extra[1] in ("cluster", *extras)):
             try:
@@ -85,8 +85,8 @@ def install_maxwell(root: Path, progress: Progress) -> None:
     )
     for directory in (site / "maxwell").glob("**/"):
         directory.chmod(0o755)
-    distribution = metadata.distribution(_DISTRIBUTION)
-    info = site / f"{_DISTRIBUTION.replace('-', '_')}-{distribution.version}.dist-info"
+    distribution = metadata.distribution(DISTRIBUTION)
+    info = site / f"{DISTRIBUTION.replace('-', '_')}-{distribution.version}.dist-info"
     info.mkdir()
     info.chmod(0o755)
     (info / "METADATA").write_text(distribution.read_text("METADATA") or "", encoding="utf-8")
