@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 _REMEDIES: Final = {
     "credit": "add credit at the provider",
-    "key": "export a valid key",
+    "key": "export a valid key or add --env-file",
     "crash": "repair what causes the error",
     "start_failed": "remove what kept the jobs from starting",
     "host_memory": "make more memory available",
