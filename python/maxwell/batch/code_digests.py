@@ -16,11 +16,13 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.batch.core.template import step_values
-from maxwell.batch.core.versions import Code, FoundCode
+from maxwell.batch.core.versions import ENV_FILE, Code, FoundCode, is_env_file
+from maxwell.batch.loaded_settings import loads_settings, settings_in
 from maxwell.config.tasks import TaskTemplate
 from maxwell.config.variants import variants
 from maxwell.records.function_command import function_of
 from maxwell.runtimes.command.named_code import named_code
+from maxwell.runtimes.command.own_files.named_paths import paths_of_code
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -47,7 +49,10 @@ def found_code(config: ProcessConfig, tasks: TaskTemplate | None) -> FoundCode |
 
 
 def file_digest(path: str) -> str:
-    """Returns the SHA-256 of a regular file; empty if there is none to read."""
+    """Returns the SHA-256 of a regular file, or of an `ENV_FILE`'s settings; empty without any."""
+    if is_env_file(path):
+        settings = sorted(settings_in(Path(path)).items())
+        return hashlib.sha256(json.dumps(settings).encode()).hexdigest() if settings else ""
     with suppress(OSError), open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
         if stat.S_ISREG(os.fstat(file.fileno()).st_mode):
             return hashlib.file_digest(file, "sha256").hexdigest()
@@ -67,12 +72,20 @@ def _code(
     if values[0] and not (common and common == _files(words, config, tasks, values[0])):
         variant_files = [_files(words, config, tasks, one) for one in islice(values, _VARIANTS_MAX)]
     paths = dict.fromkeys(path for files in (*variant_files, common) for path in files)
+    paths |= dict.fromkeys(_env_files([*map(Path, paths)], config) if config.judge else ())
     code = Code(
         command_sha256=hashlib.sha256(json.dumps(given).encode()).hexdigest(),
         files={path: digest for path in paths if (digest := file_digest(path))},
         git_commit=_git_commit(Path(next(iter(paths))).parent if paths else config.folder),
     )
     return code, variant_files
+
+
+def _env_files(code: Sequence[Path], config: JobRequest) -> list[str]:
+    """Returns the `.env` files beside the code and in its project, if the code loads any."""
+    places = {config.project_folder or config.judge_folder, *(file.parent for file in code)}
+    found = sorted(filter(os.path.isfile, (str(place / ENV_FILE) for place in places if place)))
+    return found if found and loads_settings(paths_of_code(code)) else []
 
 
 def _files(

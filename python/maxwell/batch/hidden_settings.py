@@ -6,19 +6,12 @@ such as another model. Showing the file is no remedy, because it may hold secret
 
 from __future__ import annotations
 
-from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from maxwell.batch.submission import without_secrets
-from maxwell.config.env_file import find_assignments
+from maxwell.batch.core.versions import ENV_FILE
+from maxwell.batch.loaded_settings import loads_settings, settings_in
 from maxwell.errors import ConfigError
-from maxwell.gateway.engine.bypass.bypass_detection import (
-    detect_encoding,
-    join_names,
-    printable,
-    read_regular_file,
-)
-from maxwell.runtimes.command.confine.env_secret_masking import SCAN_BYTES_MAX
+from maxwell.gateway.engine.bypass.bypass_detection import join_names, printable
 from maxwell.runtimes.command.judge_only import real
 from maxwell.runtimes.command.own_files.file_sets import directories_of
 from maxwell.runtimes.command.own_files.views import command_view, judge_view
@@ -30,13 +23,7 @@ if TYPE_CHECKING:
 
     from maxwell.runtimes.command.confine.project_view import ProjectView
     from maxwell.runtimes.command.own_files.file_sets import Files
-    from maxwell.runtimes.command.own_files.named_paths import NamedPaths
     from maxwell.runtimes.command.own_files.ownership import Ownership
-
-_PYTHON_LOADERS: Final = frozenset(
-    {"decouple", "dotenv", "environs", "litellm", "pydantic_settings"}
-)
-_JAVASCRIPT_LOADERS: Final = frozenset({"dotenv", "dotenv/config"})
 
 
 def check_hidden_settings(files: Ownership) -> None:
@@ -49,8 +36,8 @@ def check_hidden_settings(files: Ownership) -> None:
         ("command", files.command_paths, files.command_code, command_view),
         ("judge", files.judge_paths, files.judge_code, judge_view),
     ):
-        for path in _hidden_files(files, code, view_of(files)) if _loads_file(paths) else ():
-            if missing := _settings_in(path) - given:
+        for path in _hidden_files(files, code, view_of(files)) if loads_settings(paths) else ():
+            if missing := settings_in(path).keys() - given:
                 raise ConfigError(
                     f"the {subject} loads {printable(str(path))}, which its sandbox hides, so it "
                     f"would run without {join_names(missing)}",
@@ -60,32 +47,11 @@ def check_hidden_settings(files: Ownership) -> None:
                 )
 
 
-def _loads_file(paths: NamedPaths) -> bool:
-    return bool(paths.modules & _PYTHON_LOADERS or paths.read & _JAVASCRIPT_LOADERS)
-
-
 def _hidden_files(files: Ownership, code: Files, view: ProjectView) -> Iterator[Path]:
     """Yields the places where a loader looks and finds nothing: beside the code, and at the top."""
     shown = (*view.shown, *(real(entry.host) for entry in files.job.dirs))
     for directory in sorted({view.home, *directories_of(code)}):
-        path = directory / ".env"
+        path = directory / ENV_FILE
         is_shown = files.is_writable(path) or any(is_within(path, root) for root in shown)
         if is_within(path, view.home) and not is_shown:
             yield path
-
-
-def _settings_in(path: Path) -> set[str]:
-    with suppress(OSError):
-        data = read_regular_file(path, SCAN_BYTES_MAX) or b""
-        return set(without_secrets(dict(_variables(data.decode(detect_encoding(data), "replace")))))
-    return set()
-
-
-def _variables(text: str) -> Iterator[tuple[str, str]]:
-    """Leaves out what only looks like an assignment: a line inside a value, or padded base64."""
-    value_end = 0
-    for line in find_assignments(text):
-        if line.value.strip("=") and not line.is_comment and line.span[0] > value_end:
-            yield line.name, line.value
-            if "\n" in line.value:
-                value_end = line.span[1]

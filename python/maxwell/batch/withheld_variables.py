@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final, cast
 
+from maxwell.batch.submission import without_secrets
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -25,13 +26,14 @@ def missing_variables(retry: Submission) -> tuple[str, ...]:
 
 
 def changed_variables(kept: Submission, retry: Submission) -> tuple[str, ...]:
-    """Returns the kept variables that have another value now.
+    """Returns the variables that are new or have another value, apart from secrets.
 
-    New ones do not count, because they usually repair a command that could not run. Nor does
-    `PATH`, which selects installed packages, and which a client extends for a judge function.
+    `PATH` does not count. It selects installed packages, and a client extends it for a function.
     """
     old, new = _env(kept), _env(retry)
-    return tuple(name for name in sorted(old.keys() - {"PATH"}) if new.get(name) != old[name])
+    settings = without_secrets({name: str(value) for name, value in new.items()})
+    names = {*old, *settings} - {*kept.withheld_env, "PATH"}
+    return tuple(name for name in sorted(names) if new.get(name) != old.get(name))
 
 
 def _env(submission: Submission) -> Mapping[str, object]:

@@ -324,10 +324,10 @@ def test_changed_variable_makes_another_agent(project):
     Path("settings.env").write_text("MODEL=42\nSEARCH_KEY=first\n")
     settings, agent = ("--env-file", "settings.env"), ("--", "sh", "-c", "echo $MODEL")
     project.start("--tasks-max", "1", *settings, *JUDGE, *agent)
-    Path("settings.env").write_text("MODEL=42\nSEARCH_KEY=second\nADDED=1\n")
+    Path("settings.env").write_text("MODEL=42\nSEARCH_KEY=second\nOTHER_TOKEN=new\n")
     assert project.again("resume", "--tasks-max", "2", *settings).code == 0
     for change in ("ADDED=2", "MODEL=", "MODEL=7"):
-        Path("settings.env").write_text(f"{change}\nSEARCH_KEY=second\n")
+        Path("settings.env").write_text(f"{change}\nSEARCH_KEY=second\nOTHER_TOKEN=new\n")
 
         refused = project.again("resume", *settings)
 
@@ -349,6 +349,36 @@ def test_changed_variable_is_noticed_in_a_sandbox_and_a_cluster(batch):  # noqa:
     assert (batch.wait(), "since its first verdict (MODEL)" in batch.printed) == (2, True)
     batch.resume(env={"MODEL": "a"})
     assert batch.wait() == 0
+
+
+def test_changed_setting_that_the_agent_loads_makes_another_agent(run):
+    Path("answers.py").write_text("import dotenv\nANSWER = dotenv.dotenv_values()['MODEL']\n")
+    Path(".env").write_text("MODEL=42\nSEARCH_KEY=first\n")
+    run.start("--tasks-max", "1", *JUDGE, *AGENT)
+    Path(".env").write_text("# A comment.\nSEARCH_KEY=second\nMODEL=42\n")
+    assert run.again("resume", "--tasks-max", "2").code == 0
+    Path(".env").write_text("MODEL=7\n")
+
+    refused = run.again("resume")
+
+    assert (refused.code, "since its first verdict (.env)" in refused.err) == (2, True)
+    assert "with another .env after 2 verdicts" in run.again("resume", "--allow-new-agent").err
+    assert run.scores() == ["solved"] * 2 + ["unsolved"] * 2
+
+
+def test_edit_of_a_loaded_setting_stops_the_batch(run):
+    Path("answers.py").write_text("import dotenv\nANSWER = dotenv.dotenv_values('.env')['MODEL']\n")
+    Path(".env").write_text("MODEL=42\n")
+    Path("on-t1").write_text("echo SEARCH_KEY=new >> .env")
+    Path("on-t2").write_text("echo MODEL=7 > .env")
+
+    done = run.start("--parallel", "1", *JUDGE, *AGENT)
+
+    assert "the agent was edited during the batch (.env)" in done.err
+    assert run.ran() == ["t1", "t2"]
+    assert "the agent has 2 versions" in run.again("resume", "--allow-new-agent").err
+    code = json.loads(output_of("audit", "out", "--json"))["score"]["code"]
+    assert {name for one in code["agents"] for name in one["files"]} == {"agent.py", "answers.py"}
 
 
 def test_variable_of_a_new_judge_needs_consent_only_when_the_agent_runs(project):

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 type Digests = dict[str, str]
 """The SHA-256 of files by their absolute paths, with a command's own script first."""
+ENV_FILE: Final = ".env"
+"""Code may load its model from this file, so it is tracked too. Its digest is never published."""
 _FILES_SHOWN: Final = 20
 """Every status of the batch has them."""
 _NAMES_MAX: Final = 3
@@ -52,10 +54,10 @@ class Code(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return (self.command_sha256, self.files) != (earlier.command_sha256, earlier.files)
 
     def version(self) -> CodeVersion:
-        if not self.files:
+        if not (files := {path: sha for path, sha in self.files.items() if not is_env_file(path)}):
             return CodeVersion(sha256=self.function_sha256, git_commit=self.git_commit)
-        root = commonpath([PurePath(path).parent for path in self.files])
-        named = {str(PurePath(path).relative_to(root)): sha for path, sha in self.files.items()}
+        root = commonpath([PurePath(path).parent for path in files])
+        named = {str(PurePath(path).relative_to(root)): sha for path, sha in files.items()}
         listing = "".join(f"{named[name]}  {name}\n" for name in sorted(named))
         return CodeVersion(
             sha256=hashlib.sha256(listing.encode()).hexdigest(),
@@ -109,20 +111,25 @@ class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
             last = max(n for n, one in enumerate(earlier) if not one.is_unplanned)
             version = replace(version, scored_before=earlier[last].scored_before)
             earlier = earlier[:last]
-        elif self.changed_env:
-            version = replace(version, changed_env=self.changed_env)
-        elif earlier[-1].is_unplanned and earlier[-1].sha256 == version.sha256:
-            return replace(self, agent=agent)  # The edit is listed already.
+        else:
+            version = replace(version, changed_env=self._changed_settings(agent))
+            if earlier[-1].is_unplanned and _is_same(earlier[-1], version):
+                return replace(self, agent=agent)  # The edit is listed already.
         versions = replace(self.versions, agents=(*earlier, version))
         return replace(self, agent=agent, versions=versions, changed_env=())
 
     def with_unplanned_agent(self, agent: Code, scored_before: int) -> TrackedCode:
         """Shows an edit that running attempts may have seen. No further attempt may use it."""
         version = replace(agent.version(), scored_before=scored_before, is_unplanned=True)
+        version = replace(version, changed_env=self._changed_settings(agent))
         agents = self.versions.agents
-        if agents[-1].sha256 == version.sha256:
+        if _is_same(agents[-1], version):
             return self
         return replace(self, versions=replace(self.versions, agents=(*agents, version)))
+
+    def _changed_settings(self, agent: Code) -> tuple[str, ...]:
+        has_other_file = any(map(is_env_file, agent.changed_files(self.agent)))
+        return (*self.changed_env, ENV_FILE) if has_other_file else self.changed_env
 
     def with_judge(self, judge: Code, *, replaces_verdicts: bool) -> TrackedCode:
         earlier = self.versions.judges if replaces_verdicts else self.versions.judges[:-1]
@@ -142,6 +149,16 @@ class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
         if self.judge is not None and (judge := self.judge.without(code.work)) != self.judge:
             code = code.with_judge(judge, replaces_verdicts=False)
         return code
+
+
+def is_env_file(path: str) -> bool:
+    return PurePath(path).name == ENV_FILE
+
+
+def _is_same(last: CodeVersion, new: CodeVersion) -> bool:
+    """Two versions with changed settings differ, unless the last is only the notice of an edit."""
+    known = last.changed_env if last.is_unplanned else ()
+    return last.sha256 == new.sha256 and new.changed_env in ((), known)
 
 
 def has_verdict(result: TaskResult) -> bool:

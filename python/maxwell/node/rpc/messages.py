@@ -157,7 +157,7 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     """Whether the engine has found that the judge's command or code differs from the last run's."""
     allows_new_agent: bool = False
     changed_env: tuple[str, ...] = ()
-    """The variables that a judged batch's retry has given another value."""
+    """The variables that a judged batch's retry has added or changed."""
     missing_env: tuple[str, ...] = ()
     """The variables that the node did not keep, and that a retry has not brought again."""
     found_code: FoundCode | None = None

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from maxwell.batch.code_digests import file_digest, found_code
 from maxwell.batch.core.fair_chance import had_fair_chance
-from maxwell.batch.core.versions import describe_files
+from maxwell.batch.core.versions import describe_files, is_env_file
 from maxwell.config.tasks import VARIABLE_PREFIX
 from maxwell.records.exit_causes import Cancellation
 from maxwell.runtimes.command.python_modules import read_text
@@ -195,6 +195,8 @@ def _is_work(path: str, code: TrackedCode, job: JobRequest) -> bool:
     For a file of the judge, a mention in the command, a task's values or the agent's non-Python
     files also counts, as does a change before the first verdict (`code.rewritten`).
     """
+    if is_env_file(path):
+        return False
     name = rf"(?<![\w.-]){re.escape(os.path.basename(path))}"
     files = {*code.agent.files, *(code.judge.files if code.judge else ())} - {path}
     sources = (read_text(Path(file)) for file in files if file.endswith(".py"))
