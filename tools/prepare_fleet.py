@@ -1,9 +1,8 @@
-"""Prepares the example fleet like `maxwell examples --inputs`, with a choice of engine.
+"""Prepares the example fleet like `maxwell examples --inputs`.
 
-Usage: `python tools/prepare_fleet.py [--engine maxwell|wasmtime] [--force]`
+Usage: `python tools/prepare_fleet.py [--force]`
 
-`--engine wasmtime` runs synthesis on stock Wasmtime, the tests' reference engine. See
-`maxwell.config.prepare` for the output files.
+See `maxwell.config.prepare` for the output files.
 """
 
 from __future__ import annotations
@@ -11,24 +10,19 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from pathlib import Path
 
 from maxwell.config.prepare.build_example_inputs import prepare
 from maxwell.errors import MaxwellError
 from maxwell.util.cache_dir import cache_dir
 
-RUNNER = Path(__file__).resolve().with_name("reference_runner.py")
-
 
 def main(arguments: list[str] | None = None) -> int:
     """Runs every stale step; returns the exit code."""
     parser = argparse.ArgumentParser(description="Prepares the inputs of the example fleet.")
-    parser.add_argument("--engine", choices=("maxwell", "wasmtime"), default="maxwell")
     parser.add_argument("--force", action="store_true", help="Rerun steps that are up to date.")
     options = parser.parse_args(arguments)
-    runner = RUNNER if options.engine == "wasmtime" else None
     try:
-        prepare(cache_dir(os.environ), force=options.force, runner=runner)
+        prepare(cache_dir(os.environ), force=options.force)
     except (MaxwellError, OSError) as error:
         sys.stderr.write(f"error: {error}\n")
         hint = getattr(error, "hint", None)
