@@ -1,9 +1,8 @@
 """Runs one WASI module on stock Wasmtime (the PyPI package) with fuel on, and meters it.
 
-This reference runner is independent of Maxwell. Tests use it to check the sample guests, and
-`tools/prepare_fleet.py` can use it for synthesis before Maxwell is built. The `maxwell` imports are
-stubs: reports are counted, sleeps return immediately and the rest return constants. The run ends if
-the guest sleeps more than `--sleeps` times.
+This reference runner is independent of Maxwell. Tests use it to check the sample guests. The
+`maxwell` imports are stubs: reports are counted, sleeps return immediately and the rest return
+constants. The run ends if the guest sleeps more than `--sleeps` times.
 
 Usage: `python tools/reference_runner.py [OPTIONS] MODULE.wasm [ARGUMENT ...]`
 

@@ -152,6 +152,7 @@ class Claim:
         return _decode(MeterStatement, self.meter)
 
     def encode(self) -> bytes:
+        """Returns the canonical bytes."""
         return encode(self)
 
     def digest(self) -> bytes:
@@ -179,6 +180,7 @@ class SignedClaim:
         return cls(claim=data, signature=key.sign(_CLAIM_DOMAIN + data))
 
     def encode(self) -> bytes:
+        """Returns the canonical wire encoding."""
         return encode(self)
 
     @classmethod
