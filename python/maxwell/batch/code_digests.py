@@ -72,7 +72,7 @@ def _code(
     if values[0] and not (common and common == _files(words, config, tasks, values[0])):
         variant_files = [_files(words, config, tasks, one) for one in islice(values, _VARIANTS_MAX)]
     paths = dict.fromkeys(path for files in (*variant_files, common) for path in files)
-    paths |= dict.fromkeys(_env_files([*map(Path, paths)], config) if config.judge else ())
+    paths |= dict.fromkeys(_env_files([*map(Path, paths)], config))
     code = Code(
         command_sha256=hashlib.sha256(json.dumps(given).encode()).hexdigest(),
         files={path: digest for path in paths if (digest := file_digest(path))},
