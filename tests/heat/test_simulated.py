@@ -39,7 +39,7 @@ def exact(power_w: float, seconds: float) -> float:
     settled = np.array([25.0 + r * power_w, 25.0 + r_sink * power_w])
     values, vectors = np.linalg.eig(a)
     decayed = vectors @ np.diag(np.exp(values * seconds)) @ np.linalg.inv(vectors)
-    return float((settled + decayed @ (np.array([25.0, 25.0]) - settled))[0])
+    return float((settled + decayed @ (np.array([25.0, 25.0]) - settled))[0].real)
 
 
 @pytest.mark.parametrize("seconds", [1, 5, 20, 60, 300])

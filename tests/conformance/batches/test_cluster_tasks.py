@@ -121,6 +121,8 @@ def test_confined_batch_keeps_its_key_and_total_through_a_crash(cluster, tmp_pat
             command = [sys.executable, "-IS", "-c", script, "{n}"]
             home.submit(command, name="confined", tasks=tasks, env=env, **terms)
             await_true("the second task has made its call", (tmp_path / "out1").exists)
+            second = home.process("confined-2")
+            await_true("its reply is recorded", lambda: [*second.transcript()])
         cluster.home.restart(signal.SIGKILL)
         cluster.worker.await_members("home", "worker")
         (tmp_path / "go").touch()
@@ -130,7 +132,8 @@ def test_confined_batch_keeps_its_key_and_total_through_a_crash(cluster, tmp_pat
             assert batch.wait().exit_code == 0
             results = [task.result for task in batch.tasks()]
         assert [result.attempts for result in results] == [1, 2, 1]
-        assert sum(r.cost_microusd for r in results) >= provider.invoice.total_microusd == 40_000
+        # The repeat has reused the reply of the lost attempt.
+        assert sum(r.cost_microusd for r in results) >= provider.invoice.total_microusd == 30_000
 
 
 def test_attempts_are_numbered_in_retries_and_escalations(cluster, tmp_path):

@@ -177,9 +177,8 @@ def test_node_hides_the_answers_in_every_run(project, kind, mode, request):
         assert batch.wait().batch.failed_indexes == (2,), [*batch.tasks()]
         with pytest.raises(ConfigError, match="is not a column"):
             batch.resume(judge="grep {anwser}")
-        assert batch.retry(env={"HINT": "{answer}"}).wait().batch.failed_indexes == (2,), [
-            *batch.tasks()
-        ]
+        batch.retry(env={"HINT": "{answer}"}, allow_new_agent=True)
+        assert batch.wait().batch.failed_indexes == (2,), [*batch.tasks()]
         Path("more.csv").write_text(LIST + "c,secret-c\n")
         batch.resume(judge=JUDGE, tasks="more.csv")
         assert batch.wait().batch.succeeded == 3, [*batch.tasks()]

@@ -111,7 +111,7 @@ def test_retry_of_chosen_tasks_is_an_extra_try(batch):
     assert_printed(batch, "--task ID")
     before = agent_runs()
 
-    batch.retry(task=["a", "c"], env={"REPAIRED": "yes"})
+    batch.retry(task=["a", "c"], env={"REPAIRED": "yes"}, allow_new_agent=True)
     batch.wait()
     assert [
         (row["score"], row["extra_tries"], row["solved_without_extra_tries"])
@@ -131,7 +131,7 @@ def test_exit_code_75_leaves_a_task_on_its_step(batch):
     assert column(batch, "score") == ["unscored", "unscored", "solved"]
     assert agent_runs() == ["a small", *["b small"] * 3, "c small"]
 
-    batch.resume(env={"REPAIRED": "yes"})
+    batch.resume(env={"REPAIRED": "yes"}, allow_new_agent=True)
     assert batch.wait() == 0
     assert column(batch, "solved_without_extra_tries") == ["1"] * 3
     assert agent_runs() == ["a small", *["b small"] * 4, "c small"]

@@ -29,7 +29,7 @@ def _flags(options):
         elif isinstance(value, list):
             yield from (f"{flag}={item}" for item in value)
         else:
-            yield f"{flag}={value}"
+            yield flag if value is True else f"{flag}={value}"
 
 
 class CommandLine:
@@ -163,6 +163,8 @@ class PlainHttp:
                 body["tasks"] = {"columns": columns, "rows": rows}
             elif key == "tasks_max":
                 body[key] = value
+            elif key == "allow_new_agent":
+                body["allows_new_agent"] = value
             elif key == "env":
                 body["process"].setdefault("env", {}).update(value)
             else:
