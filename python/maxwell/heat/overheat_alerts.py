@@ -148,6 +148,9 @@ class DistressGossip:
         return True
 
     def _push(self, rumour: Rumour) -> None:
+        if rumour.alarm:
+            # An order that was shuffled during a network partition lacks the other side's peers.
+            self._deck.clear()
         self._queue.append(rumour)
         self._queue.sort(key=_urgency)
         if len(self._queue) > QUEUE_MAX:
