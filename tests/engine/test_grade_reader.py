@@ -50,9 +50,41 @@ def test_line_beyond_the_limit_is_reported():
     assert (grade, "over 1 MiB" in warning) == (1, True)
 
 
-def test_partial_number_is_reported():
-    grade, (warning,) = read(b"grade: 7.5\n", pattern=r"grade: (\d+)")
-    assert (grade, "only part of a number" in warning) == (7, True)
+@pytest.mark.parametrize(
+    ("pattern", "line", "grade"),
+    [
+        (r"loss=(\d+)", "loss=0.25", 0.25),
+        (r"loss=(\d)", "loss=25", 25),
+        (r"loss=([\d.]+)", "loss=9.5e-05", 9.5e-05),
+        (r"loss.*(\d+\.\d+)", "loss=12.5", 12.5),
+        (r"(\d+)%", "accuracy 91.5%", 91.5),
+        (r"(\d+)", "loss 1e-05", 1e-05),
+        (r"(\d+)$", "loss=.5", 0.5),
+        (r"(\d+)/10", "7.5/10", 7.5),
+        (r"reward\D+([\d.]+)", "reward: -3.5", -3.5),
+        (r"reward\D+(\d+)", "reward: −3.5", -3.5),
+        (r"(\d+)", "-3", -3),
+        (r"version (\d+)", "version 1.2.3", None),
+    ],
+)
+def test_partly_captured_number_is_read_whole(pattern, line, grade):
+    assert read(line.encode(), pattern=pattern) == (grade, [])
+
+
+@pytest.mark.parametrize(
+    ("pattern", "line"),
+    [
+        (r"loss=(\d+)", "loss=3. Done"),
+        (r"(\d+) passed", "...3 passed"),
+        (r"(\d+)/10", "3/10"),
+        (r"level.(\d+)", "level-3"),
+        (r"loss=-(\S+)", "loss=-3"),
+        (r"top1(.*)", "top1 3"),
+        (r"(\d+)ep", "3epochs"),
+    ],
+)
+def test_text_around_a_whole_number_is_not_read(pattern, line):
+    assert read(line.encode(), pattern=pattern) == (3, [])
 
 
 def test_pattern_that_backtracks_gives_no_grade(monkeypatch):

@@ -44,35 +44,8 @@ def test_mistake_gets_one_warning(pattern, kind):
     assert list(warnings_of(pattern, "loss=1\n", has_finished=True)) == [kind]
 
 
-@pytest.mark.parametrize(
-    ("pattern", "line", "captured"),
-    [
-        (r"loss=(\d+)", "loss=0.25", "0"),
-        (r"loss=(\d)", "loss=25", "2"),
-        (r"loss=([\d.]+)", "loss=9.5e-05", "9.5"),
-        (r"loss.*(\d+\.\d+)", "loss=12.5", "2.5"),
-        (r"(\d+)%", "accuracy 91.5%", "5"),
-        (r"reward\D+([\d.]+)", "reward: -3.5", "3.5"),
-    ],
-)
-def test_partly_captured_number_is_reported(pattern, line, captured):
-    assert f"only {captured!r}" in warnings_of(pattern, f"{line}\n")["partial"]
-
-
-@pytest.mark.parametrize(
-    ("pattern", "line"),
-    [
-        (r"loss=(\d+)", "loss=3. Done"),
-        (r"(\d+) passed", "...3 passed"),
-        (r"(\d+)/10", "3/10"),
-        (r"level-(\d+)", "level-3"),
-        (r"loss=-(\S+)", "loss=-3"),
-        (r"top1(.*)", "top1 0.5"),
-        (r"(\d+)ep", "3epochs"),
-    ],
-)
-def test_whole_number_is_not_reported(pattern, line):
-    assert warnings_of(pattern, f"{line}\n") == {}
+def test_partly_captured_number_is_no_mistake():
+    assert warnings_of(r"(\d+)", "loss=9.5e-05\n") == {}
 
 
 def test_broken_sampler_dependency_is_reported_before_the_race(tmp_path, monkeypatch):

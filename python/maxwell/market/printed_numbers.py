@@ -23,10 +23,14 @@ _NUMBER: Final = re.compile(
     """,
     re.VERBOSE | re.IGNORECASE | re.ASCII,
 )
-_INSIDE_NUMBER: Final = re.compile(r"(?<=\d)(?:\.|[eE][-+]?)?\d|(?<=\d[.eE])[-+]?\d")
-"""Matches at a position within a number, such as after the `1` of `12.5` or of `1e-3`."""
-_AFTER_MINUS: Final = re.compile(r"(?<=[\s=:(]-)\d")
-"""Matches at the `3` of `loss=-3`."""
+_WHOLE_NUMBER: Final = re.compile(
+    r"""
+    (?: (?<![^\s=:(]) (?P<minus>[-−])? \.? )?   # not the hyphen of level-3, or an ellipsis
+    \d+ (?:\.\d+)* (?:[eE][-+]?\d+)?
+    """,
+    re.VERBOSE | re.ASCII,
+)
+_NUMBER_LENGTH_MAX: Final = 32
 
 
 def with_redraws_as_lines(data: bytes) -> bytes:
@@ -57,10 +61,20 @@ def parse_value(text: str) -> float | None:
     return None if match is None else float(match[1])
 
 
-def is_partial(match: regex.Match[str]) -> bool:
-    """Returns whether the group omits digits, the exponent or the sign of a number."""
+def captured_text(match: regex.Match[str]) -> str:
+    r"""Returns a match's group, with any digits, exponent or sign of its number that it omits.
+
+    >>> import regex
+    >>> captured_text(regex.search(r"([\d.]+)", "loss=-2.5e-05, lr=0.1"))
+    '-2.5e-05'
+    """
     line, (start, end) = match.string, match.span(1)
-    if _INSIDE_NUMBER.match(line, start) or _INSIDE_NUMBER.match(line, end):
-        return True
-    # A pattern that spells out the minus drops it on purpose.
-    return _AFTER_MINUS.match(line, start) is not None and "-(" not in match.re.pattern
+    if start == end or not (line[start].isdigit() or line[start] in "+-−."):
+        return match[1] or ""
+    window = max(0, start - _NUMBER_LENGTH_MAX), start + EXCERPT_LENGTH
+    for number in _WHOLE_NUMBER.finditer(line, *window):
+        if number.start() < end and start < number.end():
+            # A pattern that spells out the minus drops it on purpose.
+            skips_minus = bool(number["minus"]) and "-(" in match.re.pattern
+            return line[min(start, number.start() + skips_minus) : max(end, number.end())]
+    return match[1]

@@ -65,13 +65,6 @@ def race_warnings(config: RaceConfig, trials: Sequence[Trial]) -> Iterator[tuple
                 f"the pattern captured {reader.unreadable!r} from {source}, which is not a plain "
                 "number; capture only the digits, with a point as the decimal separator",
             )
-        if reader.partial is not None:
-            captured, line = reader.partial
-            yield (
-                "partial",
-                f"the pattern captured only {captured!r} of a number in {line!r} from {source}; "
-                r"capture all of it, such as with 'loss=(\S+)'",
-            )
         if reader.ambiguous_line is not None:
             yield (
                 "ambiguous",

@@ -14,8 +14,8 @@ from maxwell.market.printed_numbers import (
     EXCERPT_LENGTH,
     REDRAW_MARK,
     SEARCH_TIMEOUT_S,
+    captured_text,
     find_matches,
-    is_partial,
     parse_value,
     plain_text,
     with_redraws_as_lines,
@@ -60,7 +60,6 @@ class MetricReader:
         last_line: the start of the latest non-empty line.
         error_line: the same for the latest error message, unless a value followed it.
         unreadable: the first captured text that was not a number.
-        partial: the first captured text that was only part of a number, and its line.
         has_matched: whether the pattern has matched any line.
         ambiguous_line: the first line on which the pattern captured different numbers.
     """
@@ -76,7 +75,6 @@ class MetricReader:
         self.lines = 0
         self.last_line = self.error_line = ""
         self.unreadable: str | None = None
-        self.partial: tuple[str, str] | None = None
         self.has_matched = False
         self.ambiguous_line: str | None = None
 
@@ -136,13 +134,11 @@ class MetricReader:
                 self.error_line = self.last_line
             return
         self.has_matched = True
-        captures = [match[1] or "" for match in matches]
+        captures = [captured_text(match) for match in matches]
         value = parse_value(captures[-1])
         if value is None:
             self.unreadable = self.unreadable or captures[-1][:EXCERPT_LENGTH]
             return
-        if self.partial is None and is_partial(matches[-1]):
-            self.partial = captures[-1][:EXCERPT_LENGTH], self.last_line
         if self.ambiguous_line is None and any(
             other is not None and repr(other) != repr(value)
             for other in map(parse_value, captures[:-1])

@@ -18,10 +18,6 @@ _TOO_SLOW: Final = (
     f"--grade took more than {printed_numbers.SEARCH_TIMEOUT_S:g} s on a line of the judge's "
     "output, so it read no grade; write a pattern without nested repetition"
 )
-_PARTIAL: Final = (
-    "--grade captured only part of a number in the judge's output; capture all of it, such as "
-    r"with 'grade: (\S+)'"
-)
 _LONG_LINES: Final = (
     f"the judge printed lines over {LINE_BYTES_MAX >> 20} MiB, which --grade does not search"
 )
@@ -34,7 +30,6 @@ class GradeReader:
         self._pattern = compile_grade_pattern(pattern, what="grade")
         self._splitter = LineSplitter(LINE_BYTES_MAX)
         self._grade: float | None = None
-        self._is_partial = False
         self._has_timed_out = False
 
     def add(self, data: bytes) -> None:
@@ -49,10 +44,7 @@ class GradeReader:
         """Says why the grade may not be the one that the judge meant."""
         if self._has_timed_out:
             return [_TOO_SLOW]
-        warnings = [_PARTIAL] if self._is_partial else []
-        if self._splitter.too_long:
-            warnings.append(_LONG_LINES)
-        return warnings
+        return [_LONG_LINES] if self._splitter.too_long else []
 
     def _search(self, lines: Sequence[str]) -> None:
         if self._has_timed_out:
@@ -69,9 +61,8 @@ class GradeReader:
         if not (text := printed_numbers.plain_text(line)):
             return False
         for match in reversed(printed_numbers.find_matches(self._pattern, text)):
-            value = printed_numbers.parse_value(match[1] or "")
+            value = printed_numbers.parse_value(printed_numbers.captured_text(match))
             if value is not None and math.isfinite(value):
                 self._grade = value or 0.0  # Not -0.0.
-                self._is_partial = printed_numbers.is_partial(match)
                 return True
         return False
