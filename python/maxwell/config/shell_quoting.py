@@ -90,6 +90,11 @@ def _reference(place: Place, value: str) -> str:
             return f'"{variable}"'
 
 
+def exposes_values(words: tuple[str, ...], judge: str) -> bool:
+    """Returns whether `check_command_values` or `check_judge_values` can refuse any value."""
+    return bool(_exposed_in_command(words) or _whole_scripts(words) or _exposed_in_judge(judge))
+
+
 def check_command_values(words: tuple[str, ...], values: Mapping[str, str]) -> None:
     """Raises `ConfigError` (MX1006) if a command would not get one of a task's values as text."""
     for place in _exposed_in_command(words):
