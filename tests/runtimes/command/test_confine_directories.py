@@ -130,6 +130,34 @@ def test_git_reads_the_repository(confined, cwd: str, repository: Path) -> None:
     assert confined(script, cwd) == ["?? new", "first", "https://example.invalid/r"]
 
 
+@pytest.mark.parametrize(
+    ("cwd", "dirs"), [("repo", []), ("repo/sub", []), ("a trée", []), ("work", ["repo"])]
+)
+def test_repository_shows_no_credentials(confined, cwd: str, dirs, repository: Path) -> None:
+    host(
+        f"git init -q lib; {GIT} -C lib commit -q --allow-empty -m first; cd repo; "
+        f"{GIT} submodule -q add $PWD/../lib deep/lib; "
+        "git -C deep/lib remote set-url origin https://made-up@example.invalid/lib; "
+        "git config http.https://example.invalid/.extraheader 'AUTHORIZATION: basic made-up'; "
+        "git config credential.helper '!f() { echo password=made-up; }; f'; "
+        "git config github.token made-up; git config extensions.worktreeConfig true; "
+        "git -C ../a*e config --worktree url.https://made-up@example.invalid/.insteadOf a:; "
+        f"GIT_REFLOG_ACTION='pull https://u:made-up@example.invalid/r' {GIT} commit -qm second"
+    )
+    script = (
+        f"grep -rlE 'made-up|user:token' {repository}/.git || true; cd {repository}/.git; "
+        "git reflog -1 --format=%gs; git remote get-url origin"
+    )
+    expected = ["pull https://example.invalid/r: second", "https://example.invalid/r"]
+    assert confined(script, cwd, dirs=dirs) == expected
+
+
+@pytest.mark.usefixtures("repository")
+def test_git_changes_the_settings_of_a_requested_repository(confined) -> None:
+    script = "git config a.b c; git remote get-url origin"
+    assert confined(script, "repo", dirs=["repo/.git"]) == ["https://user:token@example.invalid/r"]
+
+
 @pytest.mark.usefixtures("repository")
 def test_git_reads_a_submodule(confined) -> None:
     host(f"cd work; git init -q; {GIT} submodule -q add ../repo module")

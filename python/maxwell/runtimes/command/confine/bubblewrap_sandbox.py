@@ -22,7 +22,7 @@ from maxwell.gateway.engine.bypass.bypass_detection import (
 )
 from maxwell.runtimes.command.confine.batch_runs import batch_runs
 from maxwell.runtimes.command.confine.env_secret_masking import mask_env_files
-from maxwell.runtimes.command.confine.git_repository import expose_repository
+from maxwell.runtimes.command.confine.git_repository import expose_repository, mask_credentials
 from maxwell.runtimes.command.confine.gpu_access import expose_gpus
 from maxwell.runtimes.command.confine.guest_access import LAUNCHER, expose_guest_api
 from maxwell.runtimes.command.confine.interpreter import find_program, passwd_home, resolve_symlinks
@@ -183,6 +183,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         if listeners.exec_socket:  # Hide the exec sockets of all jobs.
             mounts.conceal(Path(listeners.exec_socket).parent)
         expose_gpus(mounts, gpu_minors)
+        mask_credentials(mounts)
         mask_env_files(mounts, self.env_files, gateway)
         seccomp_args = ("--seccomp", str(SECCOMP_FD)) if seccomp_filter() else ()
         gateway_port = gateway_address.port if gateway_address else 0

@@ -1,4 +1,4 @@
-"""Mounts the git metadata of a subdirectory, linked worktree or submodule read-only.
+"""Mounts a sandbox's git repository read-only, and masks the credentials in it.
 
 An earlier sandboxed command may have written the `.git` file. The directory named in that file is
 therefore mounted only if it refers back to this working tree. Symlinks, `commondir` and alternates
@@ -10,22 +10,28 @@ from __future__ import annotations
 import os
 import re
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.engine.bypass.bypass_detection import read_regular_file
+from maxwell.runtimes.command.confine.batch_runs import find_directories
+from maxwell.runtimes.command.confine.env_secret_masking import FILES_MAX
 from maxwell.runtimes.command.confine.mounts import unsafe_directory_reason
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterator, Mapping
 
     from maxwell.runtimes.command.confine.mounts import MountPlan
 
 _PATH_BYTES_MAX: Final = 4_096
 _CONFIG_BYTES_MAX: Final = 1 << 20
 _WORKTREE: Final = re.compile(r"^[ \t]*worktree = (.{1,4096})$", re.MULTILINE)
-_CREDENTIALS: Final = re.compile(
-    r"(?:(?<=http://)|(?<=https://))[^/\s]+@|^[ \t]*extraheader\b.*", re.MULTILINE | re.IGNORECASE
+_URL_CREDENTIALS: Final = re.compile(r"://(?:(?<=http://)|(?<=https://))[^/\s]+@", re.IGNORECASE)
+_CREDENTIAL_SETTING: Final = re.compile(
+    r"""(?imx) ^[ \t]*
+    (?: extraheader | [\w-]*(?:token|pass|password|secret) | helper(?=.*password=) )
+    [ \t]* = (?:.*\\\n)* .*"""
 )
 
 
@@ -41,9 +47,6 @@ def expose_repository(mounts: MountPlan, environ: Mapping[str, str]) -> dict[str
         return {}
     if not mounts.is_visible(repository):
         mounts.expose(repository)
-        config = _read(repository / "config", _CONFIG_BYTES_MAX)
-        if (masked := _CREDENTIALS.sub("", config)) != config:
-            mounts.replace(repository / "config", os.fsencode(masked))
     mounts.protect(repository)
     if root == mounts.cwd:
         return {}
@@ -54,6 +57,40 @@ def expose_repository(mounts: MountPlan, environ: Mapping[str, str]) -> dict[str
                 mounts.expose(path)
     # The working directory is a mount point, where git would stop searching.
     return {"GIT_DISCOVERY_ACROSS_FILESYSTEM": "1"}
+
+
+def mask_credentials(mounts: MountPlan) -> None:
+    """Covers the files with credentials in the repositories of a sandbox's directories.
+
+    One that `--dir` makes writable is left as it is, because git must be able to replace its files.
+    """
+    roots = dict.fromkeys([*mounts.directories, *mounts.cwd.parents])
+    tops = (root.parent if root.name == ".git" else root for root in roots)
+    for repository in filter(None, dict.fromkeys(map(find_repository, tops))):
+        if not mounts.is_visible(repository) or mounts.is_writable(repository):
+            continue
+        for path in islice(_files_with_addresses(repository), FILES_MAX):
+            text = _read(path, _CONFIG_BYTES_MAX)
+            masked = _URL_CREDENTIALS.sub("://", text)
+            if path.name.startswith("config"):
+                masked = _CREDENTIAL_SETTING.sub("", masked)
+            if masked != text and mounts.is_visible(path):
+                mounts.replace(path, os.fsencode(masked))
+
+
+def _files_with_addresses(repository: Path) -> Iterator[Path]:
+    """Yields the settings, also of submodules and worktrees, and then the reflogs of branches.
+
+    A reflog has the arguments of `git pull`.
+    """
+    own = [repository]
+    for directory in islice(own, FILES_MAX):  # It grows as further ones are found.
+        yield from (directory / "config", directory / "config.worktree")
+        for name in ("modules", "worktrees"):
+            own += find_directories(directory / name, lambda one: os.path.isfile(f"{one}/HEAD"))
+    for directory in own:
+        yield directory / "logs/HEAD"
+        yield from directory.glob("logs/refs/heads/**")
 
 
 def find_repository(root: Path) -> Path | None:
@@ -93,8 +130,7 @@ def _resolve(base: Path, text: str, *, follow: bool = True) -> Path:
 
 
 def _read(path: Path, bytes_max: int) -> str:
-    """Returns the text of a regular file, or an empty string."""
+    """Returns the text of a regular file whose path has no symlink, or an empty string."""
     with suppress(OSError):
-        if not path.is_symlink():
-            return os.fsdecode(read_regular_file(path, bytes_max) or b"")
+        return os.fsdecode(read_regular_file(path, bytes_max, is_resolved=True) or b"")
     return ""
