@@ -12,6 +12,7 @@ from maxwell.client import requests
 from maxwell.client.submission import submission, with_caller_environment
 from maxwell.errors import NodeError
 from maxwell.records.log_files import STDERR, STDOUT
+from maxwell.units import format_cost
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Sequence
@@ -121,6 +122,10 @@ class Job:
     async def resume(self) -> None:
         with _ignore_not_running():
             await self._process.bid(urgency=URGENCY)
+
+    async def raise_limit(self, limit_microusd: int) -> None:
+        with _ignore_not_running():
+            await self._process.fund(spend_max=format_cost(limit_microusd, exact=True))
 
     async def terminate(self, reason: str) -> None:
         """Sends SIGTERM on the first call and SIGKILL on the second."""

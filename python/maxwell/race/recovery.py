@@ -73,9 +73,11 @@ async def recover(node: AsyncNode, race: SavedRace) -> str | None:
     if (footprint := race.result.footprint) is None:
         return None
     problem = await clean_up_after(node, footprint)
+    jobs = [job for job in await node.processes(ended=True) if footprint.includes(job)]
     for name, saved in race.trials.items():
         if (attempt := saved.open_attempt) is None:
             continue
+        _bill_judges(race, attempt, jobs)
         job = node.process(name)
         try:
             status = await job.info()
@@ -91,6 +93,19 @@ async def recover(node: AsyncNode, race: SavedRace) -> str | None:
         _end_attempt(race, attempt, status, output)
     race.journal.sync()
     return problem
+
+
+def _bill_judges(race: SavedRace, attempt: Started, jobs: list[Process]) -> None:
+    """Saves the cost of a judged attempt's jobs, of which the first is a judge."""
+    name = attempt.trial.name
+    own = sorted((job for job in jobs if job.name in (name, f"{name}-judge")), key=lambda j: j.pid)
+    if attempt.trial.judge is None or not own:
+        return
+    command = max((index for index, job in enumerate(own) if job.name == name), default=len(own))
+    bills = (bill for job in own[max(0, command - 1) :] for bill in job.models)
+    cost_microusd = attempt.trial.cost_microusd + sum(bill.cost_microusd for bill in bills)
+    if cost_microusd > (trial := race.trials[name].result).cost_microusd:
+        race.add(Ended(replace(trial, cost_microusd=cost_microusd), needs_score=True))
 
 
 def _ran(job: Process, attempt: Started) -> bool:

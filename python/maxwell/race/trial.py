@@ -85,7 +85,8 @@ class Trial:
         self._context = context
         # *Retired* jobs are its exited judges, and its *earlier* run if it was restarted.
         self._retired_metered_uj = self._retired_used_uj = self._retired_microusd = 0
-        self._earlier_uj = self._earlier_microusd = 0
+        self._earlier_uj = 0
+        self._job_limit_microusd = 0  # The dollar limit of `job`, if the race has one.
         self._idle_effort_uj = 0  # The effort added for time in which it drew less than 0.5 W.
         self._active_uj = 0  # The metered energy when energy use last reset `idle_s`.
         self._wake: asyncio.Future[None] | None = None  # Ends the wait in `watch` early.
@@ -148,6 +149,12 @@ class Trial:
         return self._retired_used_uj + sum(job.status.used_uj for job in jobs)
 
     @property
+    def cost_microusd(self) -> int:
+        """The cost of the model calls of the trial and its judge."""
+        jobs = [job for job in (self.job, self.judge) if job is not None]
+        return self._retired_microusd + sum(job.cost_microusd for job in jobs)
+
+    @property
     def score(self) -> float:
         """The value to rank by, where lower is better; infinite without a value.
 
@@ -167,15 +174,42 @@ class Trial:
         if self.job is None:
             config = self._context.config
             terms = self._terms(self.name, config.trial_energy_max_uj - self._earlier_uj)
-            if (limit_microusd := config.trial_spend_max_microusd) is not None:
-                left_microusd = max(0, limit_microusd - self._earlier_microusd)
-                terms["spend_max"] = format_cost(left_microusd, exact=True)
+            if (limit_microusd := self._allowance_microusd()) is not None:
+                self._job_limit_microusd = limit_microusd
+                terms["spend_max"] = format_cost(limit_microusd, exact=True)
             async with self.submitting:
                 node = self._context.node
                 self.job = await Job.submit(node, self.spec.argv, terms, self._on_output)
-        elif self.is_held:
-            await self.job.resume()
+        else:
+            await self._raise_limit(self.job)
+            if self.is_held:
+                await self.job.resume()
         self.is_held = self.is_scored = False
+
+    def _allowance_microusd(self) -> int | None:
+        """Returns what a new job may spend of the trial's share of the race's dollar limit.
+
+        A job's limit cannot be lowered, so all of it is reserved until the job exits. The first
+        run of a judge, and then the command, each leave half of the remainder to later jobs.
+        """
+        if (share_microusd := self._context.config.trial_spend_max_microusd) is None:
+            return None
+        reserved_microusd = self.cost_microusd
+        if self.is_resident:
+            limited_microusd = self._retired_microusd + self._job_limit_microusd
+            reserved_microusd = max(reserved_microusd, limited_microusd)
+        left_microusd = max(0, share_microusd - reserved_microusd)
+        is_shared = self.spec.judge is not None and self.job is None
+        return left_microusd // 2 if is_shared else left_microusd
+
+    async def _raise_limit(self, job: Job) -> None:
+        """Lets a judged trial spend half of what is left, while its judge has spent nothing."""
+        share_microusd = self._context.config.trial_spend_max_microusd
+        if share_microusd is None or self.spec.judge is None or self._retired_microusd:
+            return
+        if (limit_microusd := (share_microusd + job.cost_microusd) // 2) > self._job_limit_microusd:
+            self._job_limit_microusd = limit_microusd
+            await job.raise_limit(limit_microusd)
 
     def reset(self) -> bool:
         """Prepares a stopped trial to run again within its limits, and returns whether it can."""
@@ -185,7 +219,7 @@ class Trial:
         if job is None or self.progress.is_done:
             return False
         self._retire(job)
-        self._earlier_uj, self._earlier_microusd = job.status.used_uj, job.cost_microusd
+        self._earlier_uj = job.status.used_uj
         self.reader = MetricReader(config.pattern, config.sign)
         self.job, self.stop_reason, self._is_pruned = None, "", False
         self._active_uj, self.idle_s = 0, 0.0
@@ -243,7 +277,7 @@ class Trial:
     async def run_judge(self) -> list[float]:
         """Scores the trial's directory while the trial is held, and returns the score to record.
 
-        The score is NaN if the judge printed none.
+        The score is NaN if the judge printed none, or reached the dollar limit.
 
         Raises:
             InsufficientEnergy: the account cannot fund the judge.
@@ -264,6 +298,8 @@ class Trial:
         terms = self._terms(name, config.budget_uj // JUDGE_BUDGET_DIVISOR)
         terms["deadline"] = config.judge_timeout
         terms["gpus"] = None  # It would wait forever for the cards of the trial that it scores.
+        if (limit_microusd := self._allowance_microusd()) is not None:
+            terms["spend_max"] = format_cost(limit_microusd, exact=True)
         argv = ("sh", "-c", self.spec.judge)
         async with self.submitting:
             judge = self.judge = await Job.submit(self._context.node, argv, terms, on_output)
@@ -276,10 +312,17 @@ class Trial:
         if self.stop_reason and judge.status.outcome != "finished":
             return []  # The race killed the judge, so the previous score stands.
         reader.finish()
-        self.reader, self.judge_uj, self.is_scored = reader, judge.metered_uj, True
         # Test runners exit with an error when a test fails, so the exit code is not a problem.
         self.judge_problem = "" if judge.status.outcome == "finished" else exit_text(judge.status)
-        self.last_value = (math.nan, *reader.take_values())[-1]
+        values = reader.take_values()
+        is_cut_short = any(bill.refused or bill.truncated for bill in judge.status.models)
+        if limit_microusd is not None and is_cut_short:
+            self.judge_problem = self.judge_problem or "a model call was refused or shortened"
+            if self.is_resident:
+                return []  # Its exit may free enough for another run of the judge.
+            values = []
+        self.reader, self.judge_uj, self.is_scored = reader, judge.metered_uj, True
+        self.last_value = (math.nan, *values)[-1]
         return [self.last_value]
 
     def _retire_judge(self) -> None:
@@ -317,7 +360,7 @@ class Trial:
             value=self._context.config.sign * self.score if math.isfinite(self.score) else None,
             reports=self.progress.reports,
             energy_uj=self.used_uj,
-            cost_microusd=self._retired_microusd + (self.job.cost_microusd if self.job else 0),
+            cost_microusd=self.cost_microusd,
             exit_code=None if status is None else status.exit_code,
             cause=None if status is None else status.cause,
             reason=reason,
