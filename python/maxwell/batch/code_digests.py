@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from maxwell.batch.core.template import step_values
 from maxwell.batch.core.versions import ENV_FILE, Code, FoundCode, is_env_file
-from maxwell.batch.loaded_settings import loads_settings, settings_in
+from maxwell.batch.loaded_settings import loads_settings, paths_of_function, settings_in
 from maxwell.config.tasks import TaskTemplate
 from maxwell.config.variants import variants
 from maxwell.records.function_command import function_of
@@ -25,9 +25,11 @@ from maxwell.runtimes.command.named_code import named_code
 from maxwell.runtimes.command.own_files.named_paths import paths_of_code
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
+    from maxwell.batch.core.versions import Digests
     from maxwell.config import JobRequest, ProcessConfig
+    from maxwell.records.function_command import FunctionId
 
 _VARIANTS_MAX: Final = 256
 """The variants that are searched if they name different code. Each takes some milliseconds."""
@@ -43,7 +45,8 @@ def found_code(config: ProcessConfig, tasks: TaskTemplate | None) -> FoundCode |
     agent, variant_files = _code(config.command, config.command, config, tasks)
     judge = None
     if config.judge:
-        as_judge = replace(config, project_folder=config.judge_folder)
+        is_function = function_of(config.judge) is not None  # Its `judge_folder` is its package.
+        as_judge = config if is_function else replace(config, project_folder=config.judge_folder)
         judge, _ = _code(config.judge, ["sh", "-c", config.judge], as_judge, tasks)
     return FoundCode(agent=agent, judge=judge, variant_files=variant_files)
 
@@ -63,29 +66,45 @@ def _code(
     given: str | Sequence[str], words: Sequence[str], config: JobRequest, tasks: TaskTemplate
 ) -> tuple[Code, list[list[str]]]:
     """Returns the digests of an agent or a judge, and each variant's files if those differ."""
-    if function := function_of(given):  # Its digest covers its modules.
-        sha256, commit = function.sha256, _git_commit(config.folder)
-        return Code(command_sha256=sha256, function_sha256=sha256, git_commit=commit), []
+    if function := function_of(given):
+        return _function_code(function, config), []
     common = _files(words, config, tasks, {})  # The placeholders of `--vary` stay unfilled.
     values = variants(tasks.vary)
     variant_files: list[list[str]] = []
     if values[0] and not (common and common == _files(words, config, tasks, values[0])):
         variant_files = [_files(words, config, tasks, one) for one in islice(values, _VARIANTS_MAX)]
     paths = dict.fromkeys(path for files in (*variant_files, common) for path in files)
-    paths |= dict.fromkeys(_env_files([*map(Path, paths)], config))
+    files = [*map(Path, paths)]
+    if (env_files := _env_files(files, config)) and loads_settings(paths_of_code(files)):
+        paths |= dict.fromkeys(env_files)
     code = Code(
         command_sha256=hashlib.sha256(json.dumps(given).encode()).hexdigest(),
-        files={path: digest for path in paths if (digest := file_digest(path))},
+        files=_digests(paths),
         git_commit=_git_commit(Path(next(iter(paths))).parent if paths else config.folder),
     )
     return code, variant_files
 
 
+def _function_code(function: FunctionId, config: JobRequest) -> Code:
+    """A function's own digest covers its modules, but not the files that they read."""
+    sources = function.sources()
+    env_files = _env_files([*map(Path, sources.files)], config)
+    return Code(
+        command_sha256=function.sha256,
+        function_sha256=function.sha256,
+        files=_digests(env_files if loads_settings(paths_of_function(sources)) else ()),
+        git_commit=_git_commit(config.folder),
+    )
+
+
+def _digests(paths: Iterable[str]) -> Digests:
+    return {path: digest for path in paths if (digest := file_digest(path))}
+
+
 def _env_files(code: Sequence[Path], config: JobRequest) -> list[str]:
-    """Returns the `.env` files beside the code and in its project, if the code loads any."""
+    """Returns the `.env` files beside the code and in its project."""
     places = {config.project_folder or config.judge_folder, *(file.parent for file in code)}
-    found = sorted(filter(os.path.isfile, (str(place / ENV_FILE) for place in places if place)))
-    return found if found and loads_settings(paths_of_code(code)) else []
+    return sorted(filter(os.path.isfile, (str(place / ENV_FILE) for place in places if place)))
 
 
 def _files(

@@ -12,12 +12,13 @@ from maxwell.batch.submission import without_secrets
 from maxwell.config.env_file import find_assignments
 from maxwell.gateway.engine.bypass.bypass_detection import detect_encoding, read_regular_file
 from maxwell.runtimes.command.confine.env_secret_masking import SCAN_BYTES_MAX
+from maxwell.runtimes.command.own_files.named_paths import NamedPaths
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from maxwell.runtimes.command.own_files.named_paths import NamedPaths
+    from maxwell.records.function_command import FunctionSources
 
 _PYTHON_LOADERS: Final = frozenset(
     {"decouple", "dotenv", "environs", "litellm", "pydantic_settings"}
@@ -27,6 +28,13 @@ _JAVASCRIPT_LOADERS: Final = frozenset({"dotenv", "dotenv/config"})
 
 def loads_settings(paths: NamedPaths) -> bool:
     return bool(paths.modules & _PYTHON_LOADERS or paths.read & _JAVASCRIPT_LOADERS)
+
+
+def paths_of_function(sources: FunctionSources) -> NamedPaths:
+    paths = NamedPaths()
+    paths.modules.update(sources.libraries)
+    paths.read.update(sources.strings)
+    return paths
 
 
 def settings_in(path: Path) -> dict[str, str]:

@@ -8,16 +8,35 @@ from __future__ import annotations
 
 import re
 import shlex
+from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
 STORE_PREFIX: Final = "maxwell-functions-"
 RUNNER_FILE: Final = "run.py"
+SOURCES_FILE: Final = "sources.json"
 OPTIONAL_GRADE: Final = r"^(?#optional)maxwell: grade: (\S+)$"
 """The grade pattern of a judge function. Only its results show whether it gives grades."""
 _RUNNER: Final = rf"(/.*{STORE_PREFIX}\d+/([0-9a-f]{{64}}))/{re.escape(RUNNER_FILE)}"
+
+
+class FunctionSources(msgspec.Struct, frozen=True):
+    """What leads a function to files of its project, which are not saved with it.
+
+    Attributes:
+        files: the user's scripts and modules that have its code.
+        libraries: the other top-level modules that it imports.
+        strings: the strings in its code and variables that may be paths.
+    """
+
+    files: list[str] = []
+    libraries: list[str] = []
+    strings: list[str] = []
 
 
 class FunctionId(NamedTuple):
@@ -30,6 +49,14 @@ class FunctionId(NamedTuple):
 
     def __str__(self) -> str:
         return f"function {self.name} (sha256 {self.sha256[:12]})"
+
+    def sources(self) -> FunctionSources:
+        """Returns empty ones if its batch is not running, or is of a release up to 0.6.0."""
+        path = Path(self.directory, SOURCES_FILE)
+        with suppress(OSError, msgspec.MsgspecError):
+            if path.is_file():
+                return msgspec.json.decode(path.read_bytes(), type=FunctionSources)
+        return FunctionSources()
 
 
 def function_of(command: str | Sequence[str]) -> FunctionId | None:

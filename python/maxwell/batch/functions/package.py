@@ -21,9 +21,10 @@ from maxwell.batch.functions.module_changes import ModuleChanges
 from maxwell.batch.functions.own_modules import SavedModule, is_library_path, own_modules
 from maxwell.batch.functions.pickling import FunctionPickler
 from maxwell.batch.functions.process_settings import advance, setting_calls
+from maxwell.batch.functions.sources import sources_of
 from maxwell.config.tasks import VARIABLE_PREFIX
 from maxwell.errors import ConfigError
-from maxwell.records.function_command import RUNNER_FILE
+from maxwell.records.function_command import RUNNER_FILE, SOURCES_FILE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -59,7 +60,7 @@ def package_of(function: Callable[..., object], role: Role, environ: Mapping[str
     if role.is_judge and _returns_only_none(function):
         hint = "return True for a right answer, and False for a wrong one"
         raise ConfigError(f"{subject} returns nothing", code="MX1006", hint=hint)
-    data, pickler, modules = _pickled(function, subject, environ)
+    data, pickler, modules, libraries = _pickled(function, subject, environ)
     path = [os.path.abspath(entry) for entry in map(str, sys.path)]
     # A confined job could plant a module in the user's directory for its judge to import.
     reads_own_files = not (role.is_judge and role.is_confined)
@@ -78,6 +79,9 @@ def package_of(function: Callable[..., object], role: Role, environ: Mapping[str
         RUNNER_FILE: Path(runner.__file__).read_bytes(),
         runner.SETTINGS_FILE: json.dumps(settings).encode(),
         runner.PICKLE_FILE: data,
+        SOURCES_FILE: msgspec.json.encode(
+            sources_of(pickler.functions, modules.values(), libraries)
+        ),
     }
     if pickler.spans:
         files[runner.BUFFERS_FILE] = bytes(pickler.buffers)
@@ -92,8 +96,8 @@ def _mentions_variables(data: bytes, modules: Mapping[str, SavedModule]) -> bool
 
 def _pickled(
     function: Callable[..., object], subject: str, environ: Mapping[str, str]
-) -> tuple[bytes, FunctionPickler, dict[str, SavedModule]]:
-    """Returns `runner.PICKLE_FILE`, its pickler, and the user's modules that a job may import."""
+) -> tuple[bytes, FunctionPickler, dict[str, SavedModule], set[str]]:
+    """Returns `runner.PICKLE_FILE`, its pickler, and the modules and libraries that it needs."""
     trial = FunctionPickler(subject, environ, {})
     trial.add(function)
     names = trial.module_names
@@ -110,7 +114,7 @@ def _pickled(
     state = changes.imports, [*map(tuple, changes.changes)], setting_calls(libraries)
     data = pickler.add(state)
     advance(pickler.generators)
-    return data, pickler, modules
+    return data, pickler, modules, libraries
 
 
 def function_name(function: object) -> str:

@@ -84,7 +84,8 @@ class FunctionPickler(cloudpickle.Pickler):
         self._subject = subject
         self._environ = environ
         self._replaced = replaced
-        self._functions: list[FunctionType] = []
+        self.functions: list[FunctionType] = []
+        """Those whose code is in the pickle."""
         self._latest: object = None
         self.module_names: set[str] = set()
         self.generators: list[Any] = []
@@ -166,7 +167,7 @@ class FunctionPickler(cloudpickle.Pickler):
         if isinstance(value, ModuleType):
             self.module_names.add(value.__name__)
         elif isinstance(value, FunctionType) and not is_by_name:
-            self._functions.append(value)
+            self.functions.append(value)
             package = value.__globals__.get("__package__")
             self.module_names.update(imported_names(value.__code__, package))
         elif is_by_name and isinstance(value, type | FunctionType | _CACHED_FUNCTION):
@@ -174,8 +175,8 @@ class FunctionPickler(cloudpickle.Pickler):
 
     def _variable_of(self, value: object) -> str:
         """Names the global or closure variable that holds a value; empty if none does directly."""
-        for function in self._functions:
-            for name, held in _variables(function):
+        for function in self.functions:
+            for name, held in variables_of(function):
                 if held is value:
                     return name
         return ""
@@ -237,7 +238,7 @@ def _cached_function(function: Any) -> tuple[object, ...]:  # noqa: ANN401
     return operator.call, (functools.lru_cache(**function.cache_parameters()), function.__wrapped__)
 
 
-def _variables(function: FunctionType) -> Iterator[tuple[str, object]]:
+def variables_of(function: FunctionType) -> Iterator[tuple[str, object]]:
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # The cell is empty.
             yield name, cell.cell_contents

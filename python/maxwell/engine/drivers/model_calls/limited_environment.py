@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from maxwell.engine.drivers.process.launch_setup import launch_config
+from maxwell.records.function_command import function_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -34,12 +36,35 @@ def withholding_of(
         return None
     from maxwell.gateway.engine.bypass.unlimitable_commands import check_limitable
     from maxwell.gateway.engine.bypass.withholding import Withholding
+    from maxwell.runtimes.command.named_code import named_code
 
     if job.confine:
         return Withholding(environ, None, ())
     config = launch_config(entry)
     cwd = config.folder or Path()
     project = [str(job.judge_folder)] if job.judge_folder else []  # A task may run outside it.
+    function = function_of(job.command if entry.job.judged_exit is None else job.judge)
+    code = (
+        map(Path, function.sources().files)
+        if function
+        else named_code(config.command, cwd, environ)
+    )
+    project += _env_directories(tuple(code), cwd)
     withholding = Withholding(environ, cwd, config.command, project)
     check_limitable(environ, config.command, withholding)
     return withholding
+
+
+def _env_directories(code: tuple[Path, ...], cwd: Path) -> list[str]:
+    """Returns the directories above a command's code that have a `.env` file, apart from `cwd`'s.
+
+    A loader searches upwards from the module that calls it, which the command need not name.
+    """
+    from maxwell.gateway.engine.bypass.bypass_detection import COMMON_ENV_FILES
+    from maxwell.runtimes.command.own_files.file_sets import with_parents
+
+    return sorted(
+        str(directory)
+        for directory in with_parents(code).difference(code, (cwd, *cwd.parents))
+        if any(os.access(f"{directory}/{name}", os.F_OK) for name in COMMON_ENV_FILES)
+    )

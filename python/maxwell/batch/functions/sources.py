@@ -1,0 +1,52 @@
+"""Lists what leads a function to the files that it reads, such as a `.env` file or a prompt."""
+
+from __future__ import annotations
+
+import dis
+import os
+import re
+from pathlib import Path, PurePath
+from types import CodeType
+from typing import TYPE_CHECKING, Final
+
+from maxwell.batch.functions.own_modules import is_library_path
+from maxwell.batch.functions.pickling import variables_of
+from maxwell.records.function_command import FunctionSources
+from maxwell.runtimes.command.own_files.named_paths import paths_of_code
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+    from types import FunctionType
+
+    from maxwell.batch.functions.own_modules import SavedModule
+
+_PATH: Final = re.compile(r"[\w ./-]{1,255}")
+
+
+def sources_of(
+    functions: Sequence[FunctionType], modules: Iterable[SavedModule], libraries: Iterable[str]
+) -> FunctionSources:
+    """Of a script, only the pickled `functions` count, because no job runs the rest of it."""
+    module_files = [Path(module.path) for module in modules if module.path]
+    named = paths_of_code(module_files)
+    strings = (named.read - named.written).union(*map(_strings, functions))
+    scripts = {os.path.abspath(function.__code__.co_filename) for function in functions}
+    files = {*map(str, module_files), *filter(os.path.isfile, scripts)}
+    return FunctionSources(
+        files=sorted(file for file in files if file.isprintable() and not is_library_path(file)),
+        libraries=sorted({name.partition(".")[0] for name in libraries}),
+        strings=sorted(filter(_PATH.fullmatch, strings)),
+    )
+
+
+def _strings(function: FunctionType) -> Iterator[str]:
+    """Yields a function's strings and paths: its constants, defaults and pickled variables."""
+    names = {*function.__code__.co_freevars}
+    values: list[object] = [function.__code__, *(function.__defaults__ or ())]
+    for value in values:
+        if isinstance(value, CodeType):
+            loads = (one for one in dis.get_instructions(value) if one.opname == "LOAD_GLOBAL")
+            names.update(one.argval for one in loads)
+            values += value.co_consts
+    values += (value for name, value in variables_of(function) if name in names)
+    return (str(value) for value in values if issubclass(type(value), str | PurePath))

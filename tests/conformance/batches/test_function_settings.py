@@ -1,0 +1,94 @@
+"""The `.env` files and prompts that the functions of `maxwell.run_batch` read by themselves."""
+
+import shutil
+
+import pytest
+
+from support.conformance.function_project import column, project
+from support.provider import serving
+
+__all__ = ["project"]
+
+needs_sandbox = pytest.mark.skipif(not shutil.which("bwrap"), reason="needs bubblewrap")
+
+ASK = """
+import dotenv, openai
+
+def ask(row):
+    dotenv.load_dotenv(override=True)
+    messages = [{"role": "user", "content": row["task"]}]
+    reply = openai.OpenAI().chat.completions.create(model="gpt-4.1-mini", messages=messages)
+    return reply.choices[0].message.content
+"""
+RUN = """
+import json, maxwell
+run = maxwell.run_batch(%s, ["a"], total_spend_max="1 USD", %s)
+print(json.dumps(run.rows()))
+"""
+
+
+@pytest.fixture
+def provider(project):
+    with serving() as provider:
+        project.env |= provider.environ("openai") | {"https_proxy": provider.url}
+        lines = (f"{name}={value}\n" for name, value in provider.environ("openai").items())
+        project.write("app/.env", "".join(lines))
+        yield provider
+
+
+@pytest.mark.parametrize(
+    ("script", "source", "arguments"),
+    [
+        ("app/main.py", ASK, ("ask", "")),
+        ("main.py", "from app.agent import ask", ("ask", "")),
+        ("main.py", "from app.agent import ask", ("str", "judge=lambda r, _: bool(ask(r))")),
+        ("main.py", "from app.agent import ask", ("ask", "workdir='work/{id}', preload=False")),
+        ("main.py", "import sys", ("[sys.executable, 'command.py']", "")),
+    ],
+    ids=["script", "module", "judge", "workdir", "command"],
+)
+def test_call_is_counted_after_loading_a_file_beside_the_code(
+    project, provider, script, source, arguments
+):
+    project.write("app/agent.py", ASK)
+    project.write("command.py", "import app.agent\napp.agent.ask({'task': 'a'})")
+    project.write(script, source + RUN % arguments)
+
+    done = project.python(script)
+
+    assert len(provider.invoice.lines) == 1, done.stderr
+    assert f'"cost_microusd": {provider.invoice.total_microusd},' in done.stdout
+
+
+def test_changed_setting_makes_another_agent(project):
+    project.write("app/.env", "MODEL=a\nSEARCH_KEY=first\n")
+    project.write("app/agent.py", "import dotenv\nask = lambda _: dotenv.dotenv_values()['MODEL']")
+    project.rows("""
+        from app.agent import ask
+        run = maxwell.run_batch(ask, list("123"), judge="grep -q a", tasks_max=1, out="out")
+    """)
+    project.write("app/.env", "MODEL=a\nSEARCH_KEY=second\n")
+    assert project.cli("resume", "--run", "out", "--tasks-max", "2").returncode == 0
+    project.write("app/.env", "MODEL=b\n")
+
+    refused = project.cli("resume", "--run", "out")
+
+    assert (refused.returncode, "since its first verdict (.env)" in refused.stderr) == (2, True)
+
+
+@needs_sandbox
+def test_confined_function_does_not_run_without_its_settings(project):
+    project.write(".env", "MODEL=a\n")
+    script = """
+        import os, dotenv
+
+        def ask(row):
+            dotenv.load_dotenv()
+            return os.getenv("MODEL", "default")
+
+        run = maxwell.run_batch(ask, ["1"], judge=lambda *_: True, confine=True, %s)
+    """
+    with pytest.raises(AssertionError, match="would run without MODEL"):
+        project.rows(script % "")
+
+    assert column(project.rows(script % "env_file='.env'"), "job_output") == ["a\n"]
