@@ -13,6 +13,8 @@ PROVIDER_KEY = "OPENAI_API_KEY=sk-0123456789abcdef\nMODEL=gpt-4.1\n"
 SECRETS = {
     ".env": "DB_PASSWORD=hunter2\n",
     "app/.env.local": "DATABASE_URL=postgres://ada:hunter2@db/main\n",
+    "old.env": "# GITHUB_TOKEN=made-up\n",
+    "chat.env": "SLACK_WEBHOOK=https://hooks.example.test/services/T0/B0/q81Zt\n",
     "private/deploy.pem": "-----BEGIN PRIVATE KEY-----\nMIIE\n-----END PRIVATE KEY-----\n",
     "credentials.json": "{}",
     "secret.txt": "hunter2",
@@ -54,7 +56,9 @@ def test_users_own_ignore_file_applies(tmp_path, monkeypatch, name):
 
 def test_ignored_data_settings_and_environments_are_accepted(tmp_path):
     tree = {
-        ".env": "MODEL=gpt-4.1\nMAX_TOKENS=100\n",
+        ".env": "MODEL=gpt-4.1\nMAX_TOKENS=100\n# Token: see the wiki\nTOKEN_LIMIT=4000\n"
+        "KEY_COLUMN=question\nHIDE_SECRETS=true\nAUTH_URL=https://id.example.test/oauth2\n"
+        "GOOGLE_APPLICATION_CREDENTIALS=~/keys/project.json\n",
         "data/tasks.json": '{"password": "hunter2"}',
         "data/ca.pem": "-----BEGIN CERTIFICATE-----",
         "secrets.py": "import os",

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import re
 import secrets
+from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
 
@@ -17,6 +19,8 @@ from maxwell.config.redaction import (
     Redactor,
     secret_variables,
 )
+from maxwell.gateway.engine.bypass.bypass_detection import env_files, read_regular_file
+from maxwell.runtimes.ignored_secrets import FILE_BYTES_MAX, secrets_of_env_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -63,12 +67,22 @@ def with_process(
 
 def with_variables(terms: PrivateTerms, variables: Mapping[str, str]) -> PrivateTerms:
     """Adds the secrets of an environment, and its home directory."""
-    named = (
-        (f"the value of {name}", part)
-        for name, value in secret_variables(variables.items())
-        for part in _parts(value)
-    )
-    return with_path(_with_secrets(terms, named), variables.get("HOME", ""), _HOME_LABEL)
+    terms = _with_values(terms, secret_variables(variables.items()))
+    return with_path(terms, variables.get("HOME", ""), _HOME_LABEL)
+
+
+def with_env_files(terms: PrivateTerms, process: Mapping[str, Any], base: str) -> PrivateTerms:
+    """Adds the secrets of the `.env` files that a job may load or print, as they are now.
+
+    They are those in and above its directories and `base`, and beside its scripts.
+    """
+    folders = {os.path.join(base, process.get(key) or "") for key in _FOLDER_OPTIONS}
+    argv = [str(word) for word in process.get("command") or ()]
+    for path in {path for one in {base, *folders} for path in env_files(Path(one), argv)}:
+        with suppress(OSError):
+            data = read_regular_file(path, FILE_BYTES_MAX) or b""
+            terms = _with_values(terms, secrets_of_env_file(data))
+    return terms
 
 
 def with_hidden_parts(
@@ -89,6 +103,11 @@ def with_path(terms: PrivateTerms, path: str, label: str) -> PrivateTerms:
         return terms
     forms = dict.fromkeys((os.path.normpath(path), os.path.realpath(path)), label)
     return replace(terms, paths=forms | terms.paths)
+
+
+def _with_values(terms: PrivateTerms, variables: Iterable[tuple[str, str]]) -> PrivateTerms:
+    named = ((f"the value of {name}", part) for name, value in variables for part in _parts(value))
+    return _with_secrets(terms, named)
 
 
 def _parts(value: str) -> Iterator[str]:

@@ -16,18 +16,19 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from maxwell.config.env_file import find_assignments
 from maxwell.config.exclusion_warnings import ENTRIES_MAX
 from maxwell.config.exclusions import directory_patterns
-from maxwell.config.redaction import Redactor
+from maxwell.config.redaction import SECRET_FORMS, SECRET_VALUE, Redactor, secret_variables
 from maxwell.errors import ConfigError
-from maxwell.gateway.engine.bypass.bypass_detection import ENV_FILE_NAME
+from maxwell.gateway.engine.bypass.bypass_detection import ENV_FILE_NAME, detect_encoding
 from maxwell.runtimes.command.confine.env_secret_masking import SKIPPED_DIRECTORIES, mask
 from maxwell.util.file_trees.archive.directory_walk import open_directory, walk
 from maxwell.util.file_trees.archive.ignore_rules import IGNORE_FILE, IgnoreRules, parse_pattern
 from maxwell.util.user_file_io import read_file
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Sequence
+    from collections.abc import Callable, Collection, Iterator, Sequence
 
     from maxwell.util.file_trees.archive.directory_walk import TreeEntry
 
@@ -47,6 +48,13 @@ _POSSIBLE_SECRET_FILE: Final = re.compile(
     r"""(?ix) \.npmrc | \.pypirc | id_(rsa|dsa|ecdsa|ed25519) | .+\.(pem|key|tfvars)
     | .* (secret|credential|service.?account|\.local) .* \.(json|ya?ml|toml) | token\.json"""
 )
+_CREDENTIAL_NAME: Final = re.compile(r"(?i)pass(word|wd|phrase)|secret|api_?key|(token|pass|pwd)$")
+_SWITCH: Final = re.compile(r"(?i)true|false|yes|no|on|off|[01]|none|null|empty|unused|dummy|fake")
+_PATH: Final = re.compile(r"[\w./~-]+\.(json|pem|txt|ya?ml|key)")
+_SETTING: Final = re.compile(
+    r"[A-Za-z_-]{1,15}|[\d.]{1,9}|[a-z]+\d+k_base|https?://[\w.:-]+(/[a-z]{0,15}\d?)*"
+)
+"""A word, a number, a tokenizer's name, or an address that is too plain to hold a token."""
 
 
 def check_ignored_secrets(
@@ -111,14 +119,35 @@ def _has_secret(root: Path, entry: TreeEntry, *, masks_keys: bool) -> bool:
     """Goes by name for the likes of `api_key.txt`, and by content for `.env` or `server.pem`."""
     if not 0 < entry.status.st_size <= FILE_BYTES_MAX:
         return False
-    if _IN_SECRET_DIRECTORY.fullmatch(entry.path):
+    if _IN_SECRET_DIRECTORY.fullmatch(entry.path) or _SECRET_FILE.fullmatch(entry.name):
         return True
-    is_env = ENV_FILE_NAME.fullmatch(entry.name)
-    if not (is_env or _POSSIBLE_SECRET_FILE.fullmatch(entry.name)):
-        return bool(_SECRET_FILE.fullmatch(entry.name))
-    data = _read(root / entry.path)
-    text = (mask(data, {}) if is_env and masks_keys else data).decode(errors="replace")
-    return Redactor(()).text(text) != text or bool(_SECRET_FILE.fullmatch(entry.name))
+    if ENV_FILE_NAME.fullmatch(entry.name):
+        data = mask(_read(root / entry.path), {}) if masks_keys else _read(root / entry.path)
+        return any(secrets_of_env_file(data)) or bool(SECRET_FORMS.search(_decoded(data)))
+    text = _decoded(_read(root / entry.path)) if _POSSIBLE_SECRET_FILE.fullmatch(entry.name) else ""
+    return Redactor(()).text(text) != text
+
+
+def secrets_of_env_file(data: bytes) -> Iterator[tuple[str, str]]:
+    """Yields the names and values of a `.env` file's secrets, also those that are commented out."""
+    for name, value, _, is_comment in find_assignments(_decoded(data)):
+        line = f"{name}={value}"
+        if not value or (is_comment and " " in value) or _is_setting(name, value):
+            continue
+        if secret_variables([(name, value)]) or Redactor(()).text(line) != line:
+            yield name, value
+
+
+def _is_setting(name: str, value: str) -> bool:
+    """Many settings only have a secret's word in their name, such as `TOKEN_LIMIT=4000`."""
+    if _SWITCH.fullmatch(value) or _PATH.fullmatch(value):
+        return True
+    is_credential = _CREDENTIAL_NAME.search(name) or SECRET_VALUE.search(value)
+    return not is_credential and bool(_SETTING.fullmatch(value))
+
+
+def _decoded(data: bytes) -> str:
+    return data.decode(detect_encoding(data), "replace")
 
 
 def _is_ignored(path: Path, git_rules: Callable[[Path], IgnoreRules]) -> bool:

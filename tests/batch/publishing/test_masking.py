@@ -72,6 +72,39 @@ def test_key_that_the_gateway_gave_a_job_is_masked():
     assert b"".join(pieces) == b"key=*** and so on"
 
 
+KEY_HEADER = "-----BEGIN PRIVATE KEY-----"
+
+
+@pytest.mark.parametrize(
+    ("text", "masked"),
+    [
+        ("token ghp_" + "a" * 36, "token ***"),
+        ("sk-proj-Zq81-hT4kLm09xQw_e7", "***"),
+        ("id=AKIAMADEUPMADEUPMADE;", "id=***;"),
+        ("Bearer eyJ0made9Up.c2lnbmF0dXJl", "Bearer ***"),
+        ("postgres://ada:Zq81hT4kLm09@db/main", "postgres://***@db/main"),
+        (f"{KEY_HEADER}\n{'MIIE' * 16}\n-----END PRIVATE KEY----- ok", "*** ok"),
+        (f"grep -- '{KEY_HEADER}' ghp_{'Fake0' * 7}", f"grep -- '{KEY_HEADER}' ***"),
+    ],
+)
+def test_unmistakable_credential_is_masked_although_it_is_unknown(text, masked):
+    assert masker_of("another secret").text(text) == masked
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "sk-learn, sk-learn-classification-tutorial-2024 and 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",
+        f"sk-your-api-key-here, ghp_{'x' * 36} or AKIAIOSFODNN7EXAMPLE",
+        "Bearer authentication, with Bearer YOUR_ACCESS_TOKEN",
+        "postgres://postgres:mysecretpassword@localhost ssh://git@host redis://:password123@cache",
+        '{"url":"https://example.test","id":"a1b2c3d4e5f6","mail":"ada@example.test"}',
+    ],
+)
+def test_text_that_only_resembles_a_credential_stays(text):
+    assert masker_of("another secret").text(text) == text
+
+
 def random_secret(rng):
     return "".join(["k", *rng.choices(CHARACTERS, k=rng.randint(7, 60)), "z"])
 

@@ -266,6 +266,21 @@ def test_secret_or_path_that_a_kill_or_a_limit_cut_short_is_masked(tmp_path):
     assert rows[0]["job_output"] == "in ***"
 
 
+def test_secrets_that_were_never_variables_are_masked(tmp_path):
+    project, token, example = project_in(tmp_path), "ghp_" + "Fake0" * 7, "sk-" + "Eg7" * 12
+    (project / ".env").write_text("DB_PASSWORD=correct-horse\nKEY_COLUMN=question\n")
+    (project / "notes").write_text(f"{token} for sk-learn-pipelines\n")
+    (project / "tasks.csv").write_text(f"id,text\na,{example}\nb,plain\n")
+    cli(project, f"{QUIZ} -- sh -c 'cat .env notes; echo $0' {{text}}")
+    (project / ".env").unlink()
+    rows, content = published(project)
+    assert [secret for secret in (token, "correct-horse") if secret in content] == []
+    assert rows[0]["job_output"] == (
+        f"DB_PASSWORD=***\nKEY_COLUMN=question\n*** for sk-learn-pipelines\n{example}\n"
+    )
+    text(project, "audit copy --tasks=tasks.csv")
+
+
 def test_run_that_recorded_no_secrets_loses_what_looks_like_one(tmp_path):
     project, token = project_in(tmp_path), "ghp_" + "Fake0" * 7
     command = "sh -c 'echo $GH_TOKEN; env | grep ^DB_' {id}"
@@ -316,6 +331,19 @@ def test_batch_on_a_node_is_shared_without_other_jobs(states, provider, tmp_path
     text(project, f"submit --node={home} --name=slow --tasks=tasks.csv -- sh -c 'sleep 600' {{id}}")
     assert_refused(cli(project, f"report slow --node={other} --share=no"), 1, "still running")
     assert not (project / "no").exists()
+
+
+def test_node_records_the_secrets_of_a_projects_env_file(states, tmp_path):
+    project, (home, other) = project_in(tmp_path), states
+    carry = "--carry" if home != other else ""
+    (project / ".env").write_text("DB_PASSWORD=correct-horse\n")
+    batch = "--name=quiz --tasks=tasks.csv -- sh -c 'cat .env' {id}"
+    text(project, f"submit --node={home} {carry} {batch}")
+    text(project, f"wait quiz --node={home}")
+    (project / ".env").unlink()
+    text(project, f"report quiz --node={other} --share=copy")
+    rows = json.loads(text(project, "report --run=copy --json"))
+    assert [row["job_output"] for row in rows] == ["DB_PASSWORD=***\n"] * 2
 
 
 def test_holder_of_a_grant_shares_only_its_own_batch(tmp_path):

@@ -13,7 +13,7 @@ from maxwell.gateway.shared.environment import KEY_PREFIX
 from maxwell.records.private_terms import WINDOW_BYTES, text_bytes
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Container, Iterator, Sequence
 
     from maxwell.records.private_terms import Fingerprint, PrivateTerms
 
@@ -34,10 +34,16 @@ _PIECE_KEYS: Final = ("text", "token", "content", "thinking", "delta")
 _CUT_WORD: Final = re.compile(r"(?<!\S)…\S+|(?<!\S)[^\s…]+…\Z")
 """Maxwell has shortened the text here, so the word may be part of a secret or a path."""
 _JOB_KEY: Final = re.compile(rf"{KEY_PREFIX}[\w-]+".encode())
+_FORMS: Final = re.compile(SECRET_FORMS.pattern.encode(), re.VERBOSE | re.DOTALL)
 _LIKELY_SECRETS: Final = (
-    re.compile(SECRET_FORMS.pattern.encode(), re.VERBOSE | re.DOTALL),
+    _FORMS,
     re.compile(rb"""(?:(?<=TOKEN=)|(?<=SECRET=)|(?<=PASSWORD=)|(?<=_KEY=))[^\s\\"']{7,}"""),
 )
+_KEY_BODY: Final = re.compile(rb"-----.{0,300}?[A-Za-z0-9+/]{60}", re.DOTALL)
+_PLACEHOLDER: Final = re.compile(rb"""x{6}|X{6}|EXAMPLE|["'{<]""")
+_LONG_RUN: Final = re.compile(rb"[A-Za-z0-9]{10,}")
+_WORDS: Final = re.compile(rb"(?:[A-Z]?[a-z]{2,20}(?:[A-Z][a-z]{2,15})*|[A-Z]{0,15})\d*")
+"""Matches `password123` or `AutoModelForCausalLM`, but hardly any random text."""
 
 
 class SecretFound(ConfigError):
@@ -45,13 +51,16 @@ class SecretFound(ConfigError):
 
 
 class Masker:
-    """Masks the secrets and paths of some terms.
+    """Masks the secrets and paths of some terms, and any `credentials` that are not `public`.
 
     If the run `lacks_secrets`, because an earlier release recorded none, so is what looks like one.
     """
 
-    def __init__(self, terms: PrivateTerms, *, lacks_secrets: bool = False) -> None:
+    def __init__(
+        self, terms: PrivateTerms, *, lacks_secrets: bool = False, public: Container[bytes] = ()
+    ) -> None:
         self.search: Final = Search(terms)
+        self._public = public
         self._forms = (_JOB_KEY, *(_LIKELY_SECRETS if lacks_secrets else ()))
         self._cache: dict[str, str] = {}
         """Each request of a conversation repeats the texts of the one before."""
@@ -176,6 +185,9 @@ class Masker:
             for hit in self.search.hits(data)
         ]
         found += ((*key.span(), REDACTED) for form in self._forms for key in form.finditer(data))
+        found += (
+            (*key.span(), REDACTED) for key in credentials(data) if key[0] not in self._public
+        )
         masks: list[tuple[int, int, bytes]] = []
         for start, end, label in sorted(found, key=lambda one: (one[0], -one[1])):
             if not masks or start >= masks[-1][1]:
@@ -183,6 +195,24 @@ class Masker:
             elif end > masks[-1][1]:
                 masks[-1] = (masks[-1][0], end, REDACTED.encode())
         return masks
+
+
+def credentials(data: bytes) -> Iterator[re.Match[bytes]]:
+    """Yields what has a secret's form and a random part.
+
+    Models also write `sk-learn` and `user:password@host`, and a masked reply cannot be replayed.
+    """
+    position = 0
+    while match := _FORMS.search(data, position):
+        position = match.end()
+        if not match[0].startswith(b"-----"):
+            is_random = not all(map(_WORDS.fullmatch, _LONG_RUN.findall(match[0])))
+            if is_random and not _PLACEHOLDER.search(match[0]):
+                yield match
+        elif _KEY_BODY.match(match[0]):
+            yield match
+        else:  # The mere header of a private key matches all that follows it.
+            position = match.start() + 1
 
 
 def _lacks_text(item: object) -> bool:

@@ -21,8 +21,13 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.batch.core.failure_groups import with_failure
-from maxwell.batch.private_terms import with_hidden_parts, with_process, with_variables
-from maxwell.batch.publishing.masking import Masker
+from maxwell.batch.private_terms import (
+    with_env_files,
+    with_hidden_parts,
+    with_process,
+    with_variables,
+)
+from maxwell.batch.publishing.masking import Masker, credentials
 from maxwell.batch.publishing.terms import RecordedOptions
 from maxwell.batch.publishing.withholding import (
     OUTPUT_WITHHELD,
@@ -58,7 +63,8 @@ class Publication:
 
     Args:
         status: that of the batch or job.
-        terms: what its submissions have recorded. This process's own secrets are added.
+        terms: what its submissions have recorded. This process's own secrets are added, and
+            those of the `.env` files in and above its directory.
         history: its `history.json`, if it has one.
         with_judge: whether to keep the judge-only columns, and the judge's output and calls.
         earlier: what the source lacks already, if it is a shared copy.
@@ -89,7 +95,8 @@ class Publication:
         knows_columns = bool(terms.salt or entries or (earlier and earlier.has_judge))
         has_old_list = bool(progress and progress.columns and not progress.has_exact_values)
         lacks_secrets = earlier is None and (has_old_list or not terms.salt)
-        terms = _with_history(with_variables(terms, os.environ), entries, progress)
+        terms = with_env_files(with_variables(terms, os.environ), {}, ".")
+        terms = _with_history(terms, entries, progress)
         self.judge_only: Final = terms.judge_only
         self._has_judge = bool(progress and progress.has_judge) or any(e.judge for e in entries)
         hidden = self.judge_only if knows_columns or not self._has_judge else _unsure(progress)
@@ -102,8 +109,10 @@ class Publication:
         """The errors in the status's groups that a command has printed, and not its judge."""
         self._causes = Counter[str]()
         """The failed tasks by cause, to replace counts whose keys may quote the judge."""
+        self._examples: set[bytes] = set()
+        """What looks like a credential in the tasks' values, and so is part of the work."""
         terms = self._survey(tasks, terms, progress)
-        self.masker: Final = Masker(terms, lacks_secrets=lacks_secrets)
+        self.masker: Final = Masker(terms, lacks_secrets=lacks_secrets, public=self._examples)
         self._varied = {
             name: self._distinct(values)
             for name, values in (progress.vary if progress else {}).items()
@@ -177,7 +186,7 @@ class Publication:
     def _survey(
         self, tasks: Iterable[Task], terms: PrivateTerms, progress: BatchProgress | None
     ) -> PrivateTerms:
-        """Reads the tasks to fill `_own_errors` and `_causes`, and to complete `_has_judge`.
+        """Reads tasks for `_own_errors`, `_causes` and `_examples`, and completes `_has_judge`.
 
         Returns the terms without the secrets that are part of a task's published values.
         """
@@ -190,6 +199,8 @@ class Publication:
         for some in batched(tasks, _TASKS_AT_ONCE, strict=False):
             values = "\0".join(task.values.get(name, "") for task in some for name in columns)
             secrets.difference_update(masker.secrets_in(text_bytes(values)))
+            own = (text for task in some for name, text in task.values.items() if name not in added)
+            self._examples.update(key[0] for text in own for key in credentials(text_bytes(text)))
             self._causes.update(one.result.cause for one in some if one.result.outcome == "failed")
             for attempt in (attempt for task in some for attempt in task.result.history):
                 # The status may not record whether there was a judge.

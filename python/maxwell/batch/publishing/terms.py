@@ -9,7 +9,13 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.batch.private_terms import RUN_LABEL, with_path, with_process, with_variables
+from maxwell.batch.private_terms import (
+    RUN_LABEL,
+    with_env_files,
+    with_path,
+    with_process,
+    with_variables,
+)
 from maxwell.client import requests
 from maxwell.errors import ConfigError, MaxwellError
 from maxwell.records.private_terms import PRIVATE_TERMS_FILE, PrivateTerms
@@ -44,6 +50,7 @@ def record_terms(run: Path, work: Submission) -> None:
         terms = _stored(run)
     terms = with_path(with_variables(terms, os.environ), os.path.abspath(run), RUN_LABEL)
     terms = with_process(terms, work.process or {}, work.tasks.vary if work.tasks else {})
+    terms = with_env_files(terms, work.process or {}, work.folder)
     try:
         put_file(run / _PATH, json.dumps(msgspec.to_builtins(terms)).encode(), secret=True)
     except OSError as error:

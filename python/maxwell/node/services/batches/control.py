@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -11,7 +12,7 @@ from msgspec.structs import replace
 from maxwell.batch.core.template import BatchTemplate
 from maxwell.batch.core.versions import TrackedCode
 from maxwell.batch.directories.layout import identified
-from maxwell.batch.private_terms import OPTIONS, with_process, with_variables
+from maxwell.batch.private_terms import OPTIONS, with_env_files, with_process, with_variables
 from maxwell.batch.submission import has_job_limit
 from maxwell.config.account_names import split_account
 from maxwell.errors import ConfigError
@@ -219,8 +220,9 @@ def _private_terms(
 ) -> PrivateTerms:
     """Adds a submission to the terms of the batch's earlier ones."""
     terms = (ended and ended.private_terms) or PrivateTerms()
-    if not request.grant:  # The operator's jobs may inherit the node's variables.
-        terms = with_variables(terms, os.environ)
     options = {key: getattr(config, key) for key in OPTIONS}
+    if not request.grant:  # The operator's jobs may have the node's variables, and read its files.
+        carried = json.loads(request.carried or "{}").get("folder_at", "")
+        terms = with_env_files(with_variables(terms, os.environ), options, carried)
     options["env"] = dict((*config.guest_env, *config.env))
     return with_process(terms, options, request.tasks.vary if request.tasks else {})
