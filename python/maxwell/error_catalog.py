@@ -139,7 +139,7 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "directory that contains the program. The same rules apply to `--dir`, whose guest path "
         "must not overlap another mount. `--allow-host` must not name a model provider, and "
         "`--publish` must not name a port that the sandbox uses for the gateway or `--allow-host`. "
-        "A directory that is copied must not have secrets that git ignores; exclude them."
+        "A copied or confined directory must not have secrets that git ignores; exclude them."
     ),
     "MX1061": (
         "The sandbox is unavailable on this system. It requires bubblewrap (`bwrap`) and "

@@ -5,7 +5,7 @@ import pytest
 from maxwell.client.work_directory import pack_directory
 from maxwell.errors import ConfigError
 from maxwell.records.api.models import Submission
-from maxwell.runtimes.ignored_secrets import check_ignored_secrets
+from maxwell.runtimes.ignored_secrets import check_ignored_secrets, secrets_to_hide
 from support.conformance.deployment import cli
 from support.vm_files import write_tree
 
@@ -61,6 +61,7 @@ def test_ignored_data_settings_and_environments_are_accepted(tmp_path):
         "GOOGLE_APPLICATION_CREDENTIALS=~/keys/project.json\n",
         "data/tasks.json": '{"password": "hunter2"}',
         "data/ca.pem": "-----BEGIN CERTIFICATE-----",
+        "bin/ask-password": "#!/bin/sh",
         "secrets.py": "import os",
         "secrets/vault.py": "import os",
         "model/tokens.txt": "a b",
@@ -68,6 +69,29 @@ def test_ignored_data_settings_and_environments_are_accepted(tmp_path):
     }
     write_tree(tmp_path, tree | {".gitignore": "*"})
     check_ignored_secrets(tmp_path, ())
+    assert secrets_to_hide(tmp_path, ()) == []
+
+
+@pytest.mark.parametrize(
+    "name",
+    [*SECRETS, ".netrc", ".pgpass", ".npmrc", ".pypirc", "id_rsa", "a.p12", "a.pfx", "a.tfvars",
+     "a.key", "API-KEY", "passwords", "token.json", "ServiceAccount.json", ".flaskenv"],
+)  # fmt: skip
+def test_sandbox_follows_the_same_rule(tmp_path, name):
+    write_tree(tmp_path, {name: SECRETS.get(name, "password=hunter2"), ".git/HEAD": ""})
+    assert secrets_to_hide(tmp_path, ()) == []
+    (tmp_path / ".gitignore").write_text("*")
+    with pytest.raises(ConfigError, match=f"git ignores: '{name}'"):
+        secrets_to_hide(tmp_path, ())
+    assert secrets_to_hide(tmp_path, [tmp_path / name]) == []
+    for pattern, hidden in ((f"/{name}", [tmp_path / name]), (f"!/{name}", [])):
+        (tmp_path / ".maxwellignore").write_text(pattern)
+        assert secrets_to_hide(tmp_path, ()) == hidden
+
+
+def test_sandbox_hides_maxwells_own_key(tmp_path):
+    write_tree(tmp_path, {".gitignore": "data", "data/node.key": SECRETS["private/deploy.pem"]})
+    assert secrets_to_hide(tmp_path, ()) == [tmp_path / "data/node.key"]
 
 
 def test_vm_may_have_masked_keys_and_the_variables_that_it_is_given(tmp_path):

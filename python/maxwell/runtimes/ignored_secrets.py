@@ -1,4 +1,4 @@
-"""Keeps the credentials that git ignores from being copied to a VM or to another machine.
+"""Keeps the credentials that git ignores out of sandboxes, VMs and other machines.
 
 Other ignored files are copied, because jobs need environments and data, and write their results to
 ignored paths. Credentials are refused and not omitted, since a job may silently go on without them.
@@ -21,11 +21,20 @@ from maxwell.config.exclusion_warnings import ENTRIES_MAX
 from maxwell.config.exclusions import directory_patterns
 from maxwell.config.redaction import SECRET_FORMS, SECRET_VALUE, Redactor, secret_variables
 from maxwell.errors import ConfigError
-from maxwell.gateway.engine.bypass.bypass_detection import ENV_FILE_NAME, detect_encoding
-from maxwell.runtimes.command.confine.env_secret_masking import SKIPPED_DIRECTORIES, mask
+from maxwell.gateway.engine.bypass.bypass_detection import (
+    ENV_FILE_NAME,
+    detect_encoding,
+    read_regular_file,
+)
+from maxwell.records.directory_use import ATTEMPTS_DIR
+from maxwell.records.run_marks import is_batch_run
+from maxwell.runtimes.command.confine.env_secret_masking import (
+    SKIPPED_DIRECTORIES,
+    find_files,
+    mask,
+)
 from maxwell.util.file_trees.archive.directory_walk import open_directory, walk
 from maxwell.util.file_trees.archive.ignore_rules import IGNORE_FILE, IgnoreRules, parse_pattern
-from maxwell.util.user_file_io import read_file
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Sequence
@@ -35,6 +44,8 @@ if TYPE_CHECKING:
 FILE_BYTES_MAX: Final = 64 << 10
 """A larger file is data, and not a credential."""
 _LISTED_MAX: Final = 5
+_NODE_KEY: Final = "node.key"
+"""Maxwell's signing key, which no job needs."""
 _SECRET_FILE: Final = re.compile(
     r"""(?ix) \.netrc | \.pgpass | \.git-credentials | .+\.(p12|pfx)
     | (.*[._-])? (secrets?|credentials?|passwords?|api[_-]?keys?) (\.(txt|json|ya?ml|toml|ini))?
@@ -47,6 +58,14 @@ _EXCLUDES_FILE: Final = re.compile(r'(?im)^\s*excludesfile\s*=\s*"?([^"#;\n]*)')
 _POSSIBLE_SECRET_FILE: Final = re.compile(
     r"""(?ix) \.npmrc | \.pypirc | id_(rsa|dsa|ecdsa|ed25519) | .+\.(pem|key|tfvars)
     | .* (secret|credential|service.?account|\.local) .* \.(json|ya?ml|toml) | token\.json"""
+)
+_CANDIDATE: Final = re.compile(
+    r"secret|credential|pass|key|token|account|env|id_|\.(?:git$|local|netrc|npmrc|pypirc|tfvars"
+    r"|p12|pem|pfx)"
+)
+"""Is in every lower-case path that those match, and is much faster to search for."""
+_GIT_CREDENTIALS: Final = re.compile(
+    rb"(?im)https?://([^/\s]*:|[^/\s]{20})[^/\s]*@|^\s*extraheader"
 )
 _CREDENTIAL_NAME: Final = re.compile(r"(?i)pass(word|wd|phrase)|secret|api_?key|(token|pass|pwd)$")
 _SWITCH: Final = re.compile(r"(?i)true|false|yes|no|on|off|[01]|none|null|empty|unused|dummy|fake")
@@ -77,8 +96,7 @@ def check_ignored_secrets(
     """
     root = Path(os.path.realpath(directory))
     patterns = directory_patterns(root, exclude)
-    excluded = IgnoreRules(patterns)
-    wanted = IgnoreRules(pattern[1:] for pattern in patterns if pattern.startswith("!"))
+    excluded, wanted = IgnoreRules(patterns), _wanted(patterns)
     passed = {Path(os.path.realpath(path)) for path in masked_files or ()}
     git_rules = cache(_git_rules)
 
@@ -89,8 +107,7 @@ def check_ignored_secrets(
 
     def is_leak(entry: TreeEntry) -> bool:
         return (
-            stat.S_ISREG(entry.status.st_mode)
-            and _has_secret(root, entry, masks_keys=masked_files is not None)
+            _has_secret(root, entry.path, entry.status, masks_keys=masked_files is not None)
             and root / entry.path not in passed
             and not wanted.find(entry.path, is_directory=False)
             and _is_ignored(root / entry.path, git_rules)
@@ -115,16 +132,88 @@ def check_ignored_secrets(
         )
 
 
-def _has_secret(root: Path, entry: TreeEntry, *, masks_keys: bool) -> bool:
+def secrets_to_hide(root: Path, settled: Collection[Path]) -> list[Path]:
+    """Checks a resolved directory that a sandbox shows, within the limits of `find_files`.
+
+    Args:
+        settled: the resolved paths that the user has asked for, or that are hidden anyway.
+
+    Returns:
+        The files with secrets that the directory's ignore file excludes, and Maxwell's own keys.
+
+    Raises:
+        ConfigError: MX1060 if git ignores another file with a secret.
+    """
+    secrets = [name for name in _secrets_below(root) if not _is_settled(root, name, settled)]
+    patterns = directory_patterns(root) if secrets else ()
+    excluded, wanted, git_rules = IgnoreRules(patterns), _wanted(patterns), cache(_git_rules)
+    hidden: list[Path] = []
+    found: list[str] = []
+    for name in sorted(set(secrets)):
+        if excluded.find(name, is_directory=False):
+            hidden.append(root / name)
+        elif wanted.find(name, is_directory=False):
+            continue
+        elif (root / name).name == _NODE_KEY and _is_ignored(root / name, git_rules):
+            hidden.append(root / name)
+        elif "/.git/" in name or _is_ignored(root / name, git_rules):
+            found.append(name)
+    if found:
+        raise _shown_error(root, found)
+    return hidden
+
+
+def _shown_error(root: Path, found: Sequence[str]) -> ConfigError:
+    path = str(root / found[0])
+    if "/.git/" in found[0]:
+        repository = shlex.quote(os.path.dirname(path))
+        hint = f"remove the credentials, or show them with --dir {repository}"
+    else:
+        hint = (
+            f"add {shlex.quote(f'/{found[0]}')} to {root / IGNORE_FILE} to hide that file, or show "
+            f"it with --dir {shlex.quote(f'{path}:ro')}; --env-file passes variables"
+        )
+    return ConfigError(
+        f"the sandbox would show {root} with secrets that git ignores: "
+        + ", ".join(map(repr, found[:_LISTED_MAX])),
+        code="MX1060",
+        hint=hint,
+    )
+
+
+def _secrets_below(root: Path) -> Iterator[str]:
+    """Includes the settings of nested clones, which git could not change if they were masked."""
+    start = len(f"{root}/")
+    for path in find_files(root, lambda entry: bool(_CANDIDATE.search(entry.path[start:].lower()))):
+        name = str(path)[start:]
+        with suppress(OSError):
+            if name.endswith("/.git") and _GIT_CREDENTIALS.search(_read(path / "config")):
+                yield f"{name}/config"
+            elif _has_secret(root, name, path.lstat(), masks_keys=True):
+                yield name
+
+
+def _is_settled(root: Path, name: str, settled: Collection[Path]) -> bool:
+    """Runs are hidden, and the files in attempts' directories are the work of sandboxed jobs."""
+    paths = (root / one for one in (Path(name), *Path(name).parents[:-1]))
+    return any(path in settled or path.name == ATTEMPTS_DIR or is_batch_run(path) for path in paths)
+
+
+def _wanted(patterns: Sequence[str]) -> IgnoreRules:
+    return IgnoreRules(pattern[1:] for pattern in patterns if pattern.startswith("!"))
+
+
+def _has_secret(root: Path, path: str, status: os.stat_result, *, masks_keys: bool) -> bool:
     """Goes by name for the likes of `api_key.txt`, and by content for `.env` or `server.pem`."""
-    if not 0 < entry.status.st_size <= FILE_BYTES_MAX:
+    if not (stat.S_ISREG(status.st_mode) and 0 < status.st_size <= FILE_BYTES_MAX):
         return False
-    if _IN_SECRET_DIRECTORY.fullmatch(entry.path) or _SECRET_FILE.fullmatch(entry.name):
-        return True
-    if ENV_FILE_NAME.fullmatch(entry.name):
-        data = mask(_read(root / entry.path), {}) if masks_keys else _read(root / entry.path)
+    name = os.path.basename(path)
+    if _IN_SECRET_DIRECTORY.fullmatch(path) or _SECRET_FILE.fullmatch(name):
+        return not _read(root / path).startswith((b"#!", b"\x7fELF"))  # As in `bin/get-token`.
+    if ENV_FILE_NAME.fullmatch(name):
+        data = mask(_read(root / path), {}) if masks_keys else _read(root / path)
         return any(secrets_of_env_file(data)) or bool(SECRET_FORMS.search(_decoded(data)))
-    text = _decoded(_read(root / entry.path)) if _POSSIBLE_SECRET_FILE.fullmatch(entry.name) else ""
+    text = _decoded(_read(root / path)) if _POSSIBLE_SECRET_FILE.fullmatch(name) else ""
     return Redactor(()).text(text) != text
 
 
@@ -181,6 +270,6 @@ def _users_ignore_file() -> Path:
 
 def _read(path: Path) -> bytes:
     try:
-        return read_file(path, FILE_BYTES_MAX)
+        return read_regular_file(path, FILE_BYTES_MAX) or b""
     except OSError, ValueError:
         return b""

@@ -61,6 +61,8 @@ class PreparedWorkload(msgspec.Struct, frozen=True):
     vm: AdmittedVm | None = None
     warnings: tuple[str, ...] = ()
     """The warnings about the directories that a VM receives."""
+    hidden: tuple[str, ...] = ()
+    """The files with secrets that a command's sandbox must hide."""
 
     @property
     def admission_credits(self) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from functools import cache
 from hashlib import file_digest
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar, NamedTuple
@@ -21,6 +22,7 @@ from maxwell.engine.drivers.process.state_machine import CommandMonitor
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.environment import is_set_up
 from maxwell.gateway.shared.providers import SERVERS_VARIABLE
+from maxwell.records.attempts import FENCE_VARIABLE
 from maxwell.records.states import exit_code
 from maxwell.runtimes.command.guest_environment import (
     API_VARIABLE,
@@ -170,6 +172,7 @@ def prepare_launch(
     if confinement is None:
         return LaunchSpec(argv, {**host_environ, **cards}, memory_max)
     _warn_of_missing_devices(entry)
+    confinement = replace(confinement, hidden=(*confinement.hidden, *entry.admitted.hidden))
 
     def plan() -> LaunchSpec:
         command, variables, inner = confinement.wrap(
@@ -272,6 +275,37 @@ def check_sandbox(spec: ProcessConfig, environ: Mapping[str, str]) -> None:
         check_directories(spec.dirs, Path(os.path.realpath(spec.folder or ".")), environ)
 
 
+def _check_secrets(specs: Sequence[ProcessConfig]) -> dict[str, tuple[str, ...]]:
+    """Returns `secrets_to_hide` for each sandbox. The sender has checked a cluster job's copy."""
+    from maxwell.runtimes.ignored_secrets import secrets_to_hide
+
+    check = cache(secrets_to_hide)  # The copies of a process share their directory.
+    hidden: dict[str, tuple[str, ...]] = {}
+    for spec in (spec for spec in specs if FENCE_VARIABLE not in dict(spec.env)):
+        names = (*(entry.host for entry in spec.dirs), *spec.env_files, *spec.judge_only_files)
+        settled = frozenset(Path(os.path.realpath(name)) for name in names)
+        roots = _unrequested_directories(spec)
+        hidden[spec.name] = tuple(str(path) for root in roots for path in check(root, settled))
+    return hidden
+
+
+def _unrequested_directories(spec: ProcessConfig) -> list[Path]:
+    """Returns a command's working directory, and the packages that a judged command sees."""
+    from maxwell.runtimes.command.confine.env_secret_masking import SKIPPED_DIRECTORIES
+    from maxwell.runtimes.command.confine.mounts import unsafe_directory_reason
+
+    roots = [] if spec.attempts_folder else [Path(os.path.realpath(spec.folder or "."))]
+    if spec.judge_folder and spec.folder:
+        from maxwell.runtimes.command.own_files.ownership import Ownership
+        from maxwell.runtimes.command.own_files.views import shown_code
+
+        packages = (
+            one for one in shown_code(Ownership(spec)) if one.name not in SKIPPED_DIRECTORIES
+        )
+        roots += [one for one in packages if not any(map(one.is_relative_to, roots))]
+    return [root for root in roots if not unsafe_directory_reason(root, os.environ)]
+
+
 def _is_path_of(path: str, directory: str) -> bool:
     try:
         return os.path.isabs(path) and (path == directory or os.path.samefile(path, directory))
@@ -292,11 +326,16 @@ class CommandDriver(Driver):
     def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, PreparedWorkload]:
         """Hashes each command's executable. A missing executable is reported at launch."""
         del base
-        for spec in specs:
-            if spec.confine:
-                check_sandbox(spec, self._environment(spec))
+        confined = [spec for spec in specs if spec.confine]
+        for spec in confined:
+            check_sandbox(spec, self._environment(spec))
+        hidden = _check_secrets(confined) if confined else {}
         return {
-            spec.name: admitted_program(spec.command[0], self._environment(spec)) for spec in specs
+            spec.name: replace(
+                admitted_program(spec.command[0], self._environment(spec)),
+                hidden=hidden.get(spec.name, ()),
+            )
+            for spec in specs
         }
 
     def start_warnings(self, spec: ProcessConfig) -> list[str]:

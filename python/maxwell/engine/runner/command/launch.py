@@ -129,9 +129,12 @@ def run_command(
             command.argv, process=process, node=command.node, cwd=command.cwd
         )
         (spec,) = fleet.processes
-        if command.has_terminal:
-            spec = msgspec.structs.replace(spec, tty=True)
-            fleet = msgspec.structs.replace(fleet, processes=(spec,))
+        spec = msgspec.structs.replace(
+            spec,
+            tty=spec.tty or command.has_terminal,
+            env_files=(*spec.env_files, *command.masked_files),
+        )
+        fleet = msgspec.structs.replace(fleet, processes=(spec,))
         if command.models:
             from maxwell.engine.drivers.model_calls.served_transformers import with_models
 

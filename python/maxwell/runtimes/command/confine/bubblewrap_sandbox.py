@@ -52,6 +52,7 @@ from maxwell.runtimes.command.supervisor_protocol import (
     SANDBOX_VARIABLES,
 )
 from maxwell.util.cache_dir import cache_dir
+from maxwell.util.file_trees.archive.ignore_rules import IGNORE_FILE
 from maxwell.util.path_text import as_path, real_path
 from maxwell.util.price_directory import price_directory
 from maxwell.util.user_file_io import is_present
@@ -164,8 +165,8 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         if uses_uv(view):
             defaults |= show_uv_project(mounts, view.home, environ)
         hidden = {*map(Path, self.hidden), *view.hidden, *batch_runs(mounts.directories)}
-        _hide_judge_files(mounts, sorted(hidden))
-        for path in (sys.prefix, *self.kept):
+        _hide_files(mounts, sorted(hidden))
+        for path in (sys.prefix, IGNORE_FILE, *self.kept):
             mounts.protect(directory / path)
         _protect_own_data(mounts)
         if not mounts.is_visible(mounts.follow(program.path)):
@@ -240,13 +241,13 @@ def expose_program(mounts: MountPlan, program: Program) -> None:
     mounts.follow(program.path)
 
 
-def _hide_judge_files(mounts: MountPlan, paths: Sequence[Path]) -> None:
+def _hide_files(mounts: MountPlan, paths: Sequence[Path]) -> None:
     """A hidden file stays readable, so that copying or searching its directory does not fail."""
     for path in paths:
         if path.is_dir():
             mounts.conceal(path)
         elif mounts.is_visible(path) and is_present(path):
-            mounts.replace(path, b"# Hidden by maxwell --judge-only.\n")
+            mounts.replace(path, b"# Hidden by maxwell --confine.\n")
 
 
 def _protect_own_data(mounts: MountPlan) -> None:

@@ -27,7 +27,7 @@ from maxwell.gateway.shared.providers import SERVERS_VARIABLE, server_variables
 from maxwell.util.path_text import parents_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from maxwell.config.env_file import Assignment
 
@@ -218,16 +218,27 @@ def _find_env_files(cwd: Path) -> Iterator[Path]:
     for directory in (str(cwd), *parents_of(str(cwd))):
         yield from _common_env_files(directory)
     yield from _existing(f"{cwd}{end}" for end in _SETTINGS)
+    yield from find_files(cwd, _is_env_file)
+
+
+def _is_env_file(entry: os.DirEntry[str]) -> bool:
+    return bool(ENV_FILE_NAME.fullmatch(entry.name)) or entry.path.endswith(_SETTINGS_SUFFIXES)
+
+
+def find_files(cwd: Path, is_match: Callable[[os.DirEntry[str]], bool]) -> Iterator[Path]:
+    """Yields the matching files and `SKIPPED_DIRECTORIES` below a directory, nearest first.
+
+    A directory that is too large to list also yields its usual `.env` files.
+    """
     remaining = ENTRIES_MAX
     queue = [str(cwd)]
     for directory in islice(queue, DIRECTORIES_MAX):  # grows as subdirectories are found
         with suppress(OSError), os.scandir(directory) as entries:
             for entry in islice(entries, min(remaining, DIRECTORY_ENTRIES_MAX)):
                 remaining -= 1
-                if entry.is_dir(follow_symlinks=False):
-                    if entry.name not in SKIPPED_DIRECTORIES:
-                        queue.append(entry.path)
-                elif ENV_FILE_NAME.fullmatch(entry.name) or entry.path.endswith(_SETTINGS_SUFFIXES):
+                if entry.is_dir(follow_symlinks=False) and entry.name not in SKIPPED_DIRECTORIES:
+                    queue.append(entry.path)
+                elif is_match(entry):
                     yield Path(entry.path)
             if next(entries, None) is not None:
                 yield from _common_env_files(directory)

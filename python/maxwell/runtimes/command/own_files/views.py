@@ -44,9 +44,14 @@ _JAVASCRIPT_FILE: Final = re.compile(rf".*({'|'.join(map(re.escape, JAVASCRIPT_S
 _PACKAGE_FILE: Final = re.compile(r"(.*/)?__init__\.py$")
 
 
+def shown_code(files: Ownership) -> set[Path]:
+    """Returns the files and packages of the project that a job's command sees."""
+    return _with_packages(files.command_code, files.project)
+
+
 def command_view(files: Ownership) -> ProjectView:
     """Returns the view of a job's command: its code, and nothing that belongs to its judge."""
-    shown = _with_packages(files.command_code, files.project)
+    shown = shown_code(files)
     hidden = judge_secrets(files)
     hidden |= tracking_repositories(hidden)
     hidden |= batch_files(files, shown)
