@@ -188,6 +188,18 @@ def test_refused_git_directory_is_reported_without_its_content(start):
     assert "worktrees/" not in report
 
 
+@pytest.mark.parametrize("start", [Carry, ConfinedCarry], indirect=True)
+@pytest.mark.parametrize("meanwhile", [":", "git pack-refs", "git commit -qm user --allow-empty"])
+def test_packed_refs_replace_only_the_refs_that_they_contain(start, meanwhile):
+    row = start({}, f"git init -q; {COMMIT}; git branch old; git branch a/b; git tag v1")
+    shell(row.home, meanwhile)
+    report = run(row, "git commit -qm job --allow-empty; git branch -qD old; git gc -q")
+    newest = {":": "job", "git pack-refs": "first"}.get(meanwhile, "user")
+    log = shell(row.home, "git show -s --format=%s HEAD; git show -s --format=%s old a/b v1")
+    assert log == f"{newest}\nfirst\n"
+    assert "refs/heads/old" in report
+
+
 @pytest.mark.parametrize("start", [Carry], indirect=True)
 def test_unconfined_command_returns_everything_in_git(start):
     row = start({}, "git init -q")

@@ -41,7 +41,7 @@ from maxwell.util.file_trees.write_back.report import (
     UNVERIFIED,
 )
 from maxwell.util.file_trees.write_back.staged_file import StagedFile, temporary_name
-from maxwell.util.user_file_io import put_file
+from maxwell.util.user_file_io import put_file, read_file
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Generator
@@ -51,6 +51,8 @@ if TYPE_CHECKING:
     from maxwell.util.file_trees.write_back.report import Report
 
 _NAME_BYTES_MAX: Final = 255
+_REFS_BYTES_MAX: Final = 32 << 20
+"""Enough for 300,000 refs of 100 bytes."""
 _BARE_REPOSITORY: Final = "it would complete a bare git repository"
 
 
@@ -212,11 +214,13 @@ class WriteBack:
         # Deletions refer to the content of the old entries.
         for path, (name, _) in displaced.items():
             self._rename(path, name)
+        packed_refs = self._deleted & self._packed_refs() if is_complete else set[str]()
         if not self.policy.applies_deletions:
-            self._report_unapplied(self._deleted | displaced.keys())
+            self._report_unapplied((self._deleted - packed_refs) | displaced.keys())
         if not (is_complete and self.policy.applies_deletions):
             # Skip the job's deletions, but still empty the directories that are being replaced.
             self._deleted = {below for path in displaced for below in self._unchanged_content(path)}
+            self._deleted |= packed_refs  # Their old files would hide the job's commits.
         for path in sorted(self._deleted - displaced.keys(), reverse=True):
             self._delete(path)
         self._deleted.clear()
@@ -236,12 +240,26 @@ class WriteBack:
                 self.report.add(RENAMED, self._reason(path), self.baseline.host_path(path))
         self.filter.refresh()
 
+    def _packed_refs(self) -> set[str]:
+        """Returns the paths of the refs in each `packed-refs` file of git that the job wrote."""
+        refs: set[str] = set()
+        if self.policy.applies_deletions or self.policy.keeps_originals:
+            return refs
+        for path in map(os.fsdecode, self.baseline.written):
+            directory, _, name = path.rpartition("/")
+            is_packed = name == "packed-refs" and ".git" in directory.split("/")
+            if is_packed and self.baseline.host_path(path) == path:
+                with suppress(OSError):
+                    words = os.fsdecode(read_file(Path(self.root, path), _REFS_BYTES_MAX)).split()
+                    refs.update(f"{directory}/{word}" for word in words if word.startswith("refs/"))
+        return refs
+
     def _report_unapplied(self, removed: set[str]) -> None:
         """Names the deleted entries that stay, except those below another `removed` entry."""
         for path in sorted(self._deleted, reverse=True):  # Git's refs come before its objects.
             if os.path.dirname(path) not in removed and self.baseline.exists(self.root, path):
                 reason = "missing from the job's results"
-                if ".git" in path.split("/"):
+                if ".git" in path.split("/") and ".git/objects/" not in path:
                     reason = "stale files in .git can hide the job's commits"
                 self.report.add(UNAPPLIED, reason, path)
 
