@@ -5,6 +5,8 @@ import csv
 import re
 import shutil
 import signal
+import sys
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -20,6 +22,7 @@ from maxwell.race.store import SavedRace
 from maxwell.records.run_directory import RunDirectory
 from support.conformance.deployment import cli, deploy, output_of, spawn, terminate
 from support.program import HANG_S, await_true
+from support.vm_files import write_tree
 
 pytestmark = pytest.mark.slow
 
@@ -78,6 +81,80 @@ def test_other_race_is_refused_and_changes_nothing(race, tmp_path):
     with RunDirectory(tmp_path / "out"), pytest.raises(ConfigError, match="another run"):
         race("echo loss=1")
     assert contents(tmp_path) == before
+
+
+@pytest.mark.parametrize("edited", ["train.py", "model.py", ".env", "check.sh"])
+@pytest.mark.parametrize("own", ["", "1"])
+def test_edited_code_is_refused_until_it_is_restored(race, tmp_path, edited, own):
+    files = {"train.py": "import model\nif 0: import dotenv", "model.py": "", ".env": "N=1"}
+    write_tree(tmp_path / own, files | {"check.sh": "echo loss=1"})
+    job = {"cwd": tmp_path / (own and "{index}")}
+    run = partial(race, [sys.executable, "-B", "train.py"], judge="sh check.sh", job=job)
+    first, file = run(), tmp_path / own / edited
+    original = file.read_text()
+    file.write_text(f"{original}\nN=2")
+    before = contents(tmp_path)
+    with pytest.raises(ConfigError, match=f"cannot resume.* {edited} "):
+        run()
+    assert contents(tmp_path) == before
+    file.write_text(original)
+    assert run().trials == first.trials
+
+
+@pytest.mark.parametrize("change", [{"MODEL": "b"}, {"OTHER": "a"}])
+def test_changed_variable_is_refused_unless_it_is_secret(race, tmp_path, change):
+    def run(**env):
+        env = {"MODEL": "a", "API_KEY": "first", "N": "{index}", **env}
+        return race("echo loss=1", job={"cwd": tmp_path, "env": env})
+
+    first = run()
+    with pytest.raises(ConfigError, match=f"cannot resume.* {next(iter(change))} "):
+        run(**change)
+    assert run(API_KEY="second").trials == first.trials
+
+
+def test_edit_is_refused_for_each_trial_that_shares_the_file(race, tmp_path):
+    (tmp_path / "train.sh").write_text('[ "$1" = 2 ] && echo loss=1')
+    race("sh train.sh {n}", vary={"n": [1, 2]})
+    (tmp_path / "train.sh").write_text("echo loss=2")
+    with pytest.raises(ConfigError, match=r"train\.sh"):
+        race("sh train.sh {n}", vary={"n": [1, 3]})
+
+
+def test_code_without_a_result_may_be_repaired(race, tmp_path):
+    write_tree(tmp_path, {"a.sh": "echo loss=2", "b.sh": "exit 1"})
+    race("sh a.sh", "sh b.sh")
+    (tmp_path / "b.sh").write_text("echo loss=1")
+    assert race("sh a.sh", "sh b.sh").best.value == 1
+    assert race("sh a.sh", "sh b.sh").best.attempts == 2
+
+
+def test_judge_without_a_score_may_be_repaired_but_not_the_trial(race, tmp_path):
+    write_tree(tmp_path, {"agent.sh": ":", "check.sh": "exit 1"})
+    run = partial(race, "sh agent.sh", judge="sh check.sh")
+    run()
+    write_tree(tmp_path, {"agent.sh": "true", "check.sh": "echo loss=1"})
+    with pytest.raises(ConfigError, match=r"agent\.sh"):
+        run()
+    (tmp_path / "agent.sh").write_text(":")
+    assert run().best.value == 1
+
+
+@pytest.mark.parametrize(("cwd", "work"), [("{index}", "work.sh"), ("", "{index}/work.sh")])
+def test_code_that_a_trial_writes_is_no_edit(race, tmp_path, cwd, work):
+    write_tree(tmp_path, {"1/work.sh": "echo loss=9"})
+    run = partial(
+        race, f"echo echo loss=1 > {work}", judge=f"sh {work}", job={"cwd": tmp_path / cwd}
+    )
+    assert run().best.value == run().best.value == 1
+
+
+def test_race_that_moved_with_its_code_is_resumed(state, tmp_path, monkeypatch):
+    options = {"budget": "200 J", "minimize": LOSS, "node": state, "out": "out", "resume": True}
+    monkeypatch.chdir(write_tree(tmp_path / "old", {"train.sh": "echo loss=1"}))
+    first = maxwell.run_race("sh train.sh", **options)
+    (tmp_path / "old").rename(tmp_path / "new")
+    assert maxwell.run_race("sh train.sh", **options).trials == first.trials
 
 
 def test_only_failures_without_a_value_are_retried(race, tmp_path, caplog):

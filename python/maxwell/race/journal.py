@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.errors import ConfigError
+from maxwell.race.program import Code
 from maxwell.race.result import TrialResult
 from maxwell.records.run_directory import JOURNAL_HEADER
 
@@ -23,6 +24,10 @@ class Started(msgspec.Struct, tag="started"):
     trial: TrialResult
     output_bytes: tuple[int, int] = (0, 0)
     """The sizes of the trial's stdout and stderr files."""
+    variables: dict[str, str] | None = None
+    """The digests of its variables; None if they were not recorded."""
+    shared_code: Code | None = None
+    """None if it is the same as in the previous such entry."""
 
 
 class Reported(msgspec.Struct, tag="reported"):
@@ -44,6 +49,7 @@ class Ended(msgspec.Struct, tag="ended"):
     trial: TrialResult
     needs_score: bool = False
     """Whether the trial ran after its judge last did."""
+    own_code: Code = msgspec.field(default_factory=Code)
 
 
 type Entry = Started | Reported | Ended

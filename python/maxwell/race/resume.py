@@ -14,7 +14,9 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.batch.core.versions import describe_files
 from maxwell.race.grid import race_error
+from maxwell.race.program import edited_files, variable_digests
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -84,6 +86,7 @@ def plan_resume(config: RaceConfig, race: SavedRace) -> tuple[RaceConfig, Histor
         if not is_same_judge and trial.value is not None:
             used = "no --judge" if trial.judge is None else f"--judge {trial.judge}".strip()
             raise _mismatch(race, f"it used {used}")
+        _check_program(race, spec, trials[name])
     for saved in sorted(trials.values(), key=lambda saved: saved.values.best):
         if saved.result.pruned and saved.result.name not in kept:  # These start last, best first.
             specs[_number(saved.result)] = specs.pop(_number(saved.result))
@@ -96,6 +99,23 @@ def plan_resume(config: RaceConfig, race: SavedRace) -> tuple[RaceConfig, Histor
         config, trials=tuple(specs.values()), name=prefix, trial_spend_max_microusd=share_microusd
     )
     return config, History(trials, frozenset(kept), race.result.improvements)
+
+
+def _check_program(race: SavedRace, spec: TrialSpec, saved: SavedTrial) -> None:
+    """Refuses a change of what produced a trial's value, or the work that its judge will score."""
+    trial = saved.result
+    if trial.value is None and not (trial.state == "finished" and spec.judge):
+        return
+    files = [code.command for code in saved.code]
+    if trial.value is not None:
+        files += [code.judge for code in saved.code]
+    changed = [name for digests in files for name in edited_files(spec, digests)]
+    if (old := saved.variables) is not None:
+        new = variable_digests(spec)
+        changed += sorted(name for name in {*old, *new} if old.get(name) != new.get(name))
+    if changed:
+        why = f"{describe_files(dict.fromkeys(changed))} changed after {trial.name} started"
+        raise _mismatch(race, why, "restore its code and variables")
 
 
 def _runs_again(trial: TrialResult, config: RaceConfig) -> bool:
@@ -173,8 +193,10 @@ def _number(trial: TrialResult) -> int:
     return int(trial.name.rpartition("-")[2])
 
 
-def _mismatch(race: SavedRace, why: str) -> ConfigError:
+def _mismatch(
+    race: SavedRace, why: str, remedy: str = "repeat its command and options"
+) -> ConfigError:
     return race_error(
         f"cannot resume the race in {race.directory.path}: {why}",
-        "repeat its command and options, or start a new race with another --out",
+        f"{remedy}, or start a new race with another --out",
     )

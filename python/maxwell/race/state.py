@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from maxwell.race.diagnostics import race_warnings
 from maxwell.race.journal import Ended, Reported
+from maxwell.race.program import own_code
 from maxwell.race.ranking import ValueSummary, outlier_warning
 from maxwell.race.result import Ending, Improvement, RaceResult
 from maxwell.race.resume import History
@@ -64,7 +65,7 @@ class TrialHistory:
         if self.result.state != "finished":
             self.result = replace(self.result, state="running")
         if self._store is not None:
-            self._store.start(self.result)
+            self._store.start(self.result, self.trial.spec)
 
     def read(self, scores: Sequence[float] = ()) -> None:
         """Adds a judge's scores, or else the values that the trial has printed."""
@@ -88,7 +89,7 @@ class TrialHistory:
         self.refresh()
         if self._store is not None and not (is_repeat and self.result == previous):
             needs_score = trial.spec.judge is not None and not trial.is_scored
-            self._store.add(Ended(self.result, needs_score))
+            self._store.add(Ended(self.result, needs_score, own_code(trial.spec)))
 
     def _current(self) -> TrialResult:
         trial, earlier = self.trial, self._earlier

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from maxwell.race.journal import Ended, Journal, Reported, Started
 from maxwell.race.metric import MetricReader, compile_pattern
+from maxwell.race.program import Code, shared_code, variable_digests
 from maxwell.race.ranking import ValueSummary
 from maxwell.race.result import RaceResult
 from maxwell.records.run_directory import CURVE_COLUMNS, TRIAL_COLUMNS
@@ -21,6 +22,7 @@ from maxwell.views.process_csv import spreadsheet_csv
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from maxwell.race.grid import TrialSpec
     from maxwell.race.journal import Entry
     from maxwell.race.result import TrialResult
     from maxwell.records.run_directory import RunDirectory
@@ -42,6 +44,9 @@ class SavedTrial:
     open_attempt: Started | None = None
     """The attempt that was in progress at a crash."""
     needs_score: bool = False  # Whether it ran after its judge last did.
+    variables: dict[str, str] | None = None
+    code: tuple[Code, ...] = ()
+    """The shared code of the latest attempt and, if that has ended, its own."""
 
 
 class SavedRace:
@@ -56,6 +61,7 @@ class SavedRace:
         self.journal: Final = Journal(directory.journal)
         self.trials: Final[dict[str, SavedTrial]] = {}
         self._sign = 1 if self.result.direction == "minimize" else -1
+        self._shared_code = Code()
         for entry in self.journal.read():
             self._apply(entry)
         for trial in self.result.trials:
@@ -89,7 +95,10 @@ class SavedRace:
         if isinstance(entry, Started):
             saved.open_attempt, saved.curve = entry, []
             saved.values.restart()
+            self._shared_code = entry.shared_code or self._shared_code
+            saved.variables, saved.code = entry.variables, (self._shared_code,)
         else:
+            saved.code = (*saved.code[:1], entry.own_code)
             saved.open_attempt, saved.needs_score = None, entry.needs_score
             saved.values.reports = max(saved.values.reports, trial.reports)
             if trial.value is not None and trial.judge is None:  # Its output may be truncated.
@@ -116,7 +125,7 @@ class SavedRace:
             trial = replace(
                 trial, attempts=1, pruned=is_killed and self.result.ending == "finished"
             )
-        self.add(Started(trial))
+        self.add(Started(trial, shared_code=Code()))
         self.add(Reported(trial.name, trial.energy_uj, trial.energy_uj, values))
         self.add(Ended(trial))
 
@@ -128,14 +137,18 @@ class RaceStore:
         self.directory = directory
         self._journal = Journal(directory.journal) if saved is None else saved.journal
         self._due_s = 0.0
+        self._shared_code: Code | None = None
 
     def add(self, entry: Entry) -> None:
         self._journal.add(entry)
         with suppress(OSError):
             self._journal.flush()
 
-    def start(self, trial: TrialResult) -> None:
-        self.add(Started(trial, output_sizes(self.directory, trial.name)))
+    def start(self, trial: TrialResult, spec: TrialSpec) -> None:
+        previous, self._shared_code = self._shared_code, shared_code(spec)
+        code = None if self._shared_code == previous else self._shared_code
+        sizes = output_sizes(self.directory, trial.name)
+        self.add(Started(trial, sizes, variable_digests(spec), code))
 
     def save_if_due(self, result: RaceResult) -> None:
         if (start_s := time.monotonic()) >= self._due_s:
