@@ -172,7 +172,7 @@ def prepare_launch(
     if confinement is None:
         return LaunchSpec(argv, {**host_environ, **cards}, memory_max)
     _warn_of_missing_devices(entry)
-    confinement = replace(confinement, hidden=(*confinement.hidden, *entry.admitted.hidden))
+    confinement = _without_secrets(confinement, entry.admitted.hidden)
 
     def plan() -> LaunchSpec:
         command, variables, inner = confinement.wrap(
@@ -191,6 +191,16 @@ def prepare_launch(
         return launch._replace(sandboxed=inner, plan_again=plan)
 
     return plan()
+
+
+def _without_secrets(confinement: Confinement, secrets: Sequence[str]) -> Confinement:
+    """Hides the files, and keeps the command from editing the rules that hide them."""
+    if not secrets:
+        return confinement
+    from maxwell.util.file_trees.archive.ignore_rules import IGNORE_FILE
+
+    kept, hidden = (*confinement.kept, IGNORE_FILE), (*confinement.hidden, *secrets)
+    return replace(confinement, kept=kept, hidden=hidden)
 
 
 def _with_own_files(

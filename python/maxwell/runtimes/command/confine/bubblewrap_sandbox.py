@@ -52,7 +52,6 @@ from maxwell.runtimes.command.supervisor_protocol import (
     SANDBOX_VARIABLES,
 )
 from maxwell.util.cache_dir import cache_dir
-from maxwell.util.file_trees.archive.ignore_rules import IGNORE_FILE
 from maxwell.util.path_text import as_path, real_path
 from maxwell.util.price_directory import price_directory
 from maxwell.util.user_file_io import is_present
@@ -166,7 +165,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             defaults |= show_uv_project(mounts, view.home, environ)
         hidden = {*map(Path, self.hidden), *view.hidden, *batch_runs(mounts.directories)}
         _hide_files(mounts, sorted(hidden))
-        for path in (sys.prefix, IGNORE_FILE, *self.kept):
+        for path in (sys.prefix, *self.kept):
             mounts.protect(directory / path)
         _protect_own_data(mounts)
         if not mounts.is_visible(mounts.follow(program.path)):
