@@ -140,8 +140,8 @@ def _run(
                 from maxwell.runtimes.command.job_listeners import published_text
 
                 _print_status(published_text(entry.name, port, host_port))
-        for warning in entry.admitted.warnings if settings.quiet else entry.warnings:
-            _print_status(f"warning: {warning}")
+            for warning in entry.warnings:
+                _print_status(f"warning: {warning}")
 
     def start() -> None:
         if run_dir is not None:

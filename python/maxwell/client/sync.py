@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from maxwell.client import requests
-from maxwell.client.handle import START_POLL_S, Handle, always_warn, ignore_warning, published_ports
+from maxwell.client.handle import START_POLL_S, Handle, ignore_warning, published_ports
 from maxwell.client.transport_sync import (
     SyncTransport,
     file_body,
@@ -72,7 +72,7 @@ class SyncNode:
     Attributes:
         on_send: called before each file upload, which may be slow.
         on_warning: called with each warning about tasks, or files that were not copied.
-            Unless it is set, `copy_in`, `copy_out` and mistaken exclusions use `warnings.warn`.
+            Unless it is set, `copy_in` and `copy_out` use `warnings.warn`.
         missing_nodes: the cluster nodes whose data the last response lacks, separated by commas;
             `all peers` if the node has no contact with its cluster.
     """
@@ -255,11 +255,10 @@ class SyncNode:
         """Uploads a VM's working directory, and returns the submission that refers to it."""
         from tempfile import NamedTemporaryFile
 
-        from maxwell.client.work_directory import check_exclusions, pack_directory
+        from maxwell.client.work_directory import pack_directory
 
         with NamedTemporaryFile(prefix="maxwell-directory-", suffix=".tar") as archive:
             packed, content, warnings = run_blocking(pack_directory, work, archive)
-            always_warn(self.on_warning, run_blocking(check_exclusions, work))
             for text in warnings:
                 self.on_warning(text)
             self._upload(packed.directory, content)

@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.client.upload_selection import UploadFile, digest_and_size
-from maxwell.config.exclusion_warnings import exclusion_warnings
+from maxwell.config.exclusion_mistakes import check_exclusions
 from maxwell.config.exclusions import directory_patterns, requested_patterns
 from maxwell.config.tasks import TaskTemplate
 from maxwell.errors import ConfigError
@@ -75,7 +75,8 @@ def pack_directory(work: Submission, out: IO[bytes]) -> tuple[Submission, Upload
         raise ConfigError(
             f"cannot upload {directory}: it contains your home directory", code="MX1060", hint=_HINT
         )
-    patterns = directory_patterns(directory, requested_patterns(work.process))
+    check_exclusions(directory, requested := requested_patterns(work.process))
+    patterns = directory_patterns(directory, requested)
     rules = IgnoreRules(patterns)
 
     def is_excluded(entry: TreeEntry) -> bool:
@@ -105,11 +106,6 @@ def pack_directory(work: Submission, out: IO[bytes]) -> tuple[Submission, Upload
     files = {str(directory): digest} if "count" in process else {}  # A retry uploads it again.
     work = replace(work, process=process, directory=digest, files=files, masked_files=[])
     return work, UploadFile(Path(out.name), size), skipped.warnings(NOT_COPIED)
-
-
-def check_exclusions(work: Submission) -> list[str]:
-    """Returns warnings about patterns that may let `pack_directory` send unintended files."""
-    return exclusion_warnings(local_directory(work), requested_patterns(work.process))
 
 
 def _origin(directory: Path) -> str:

@@ -159,7 +159,7 @@ class Engine(ABC):
         self.driver_of(process).register(entry)
         entry.registered_ns = entry.seen_ns = self.clock.elapsed_ns
         if self._is_run or not process.batch:  # A daemon checks a batch once, on submission.
-            entry.warnings = [*self.driver_of(process).start_warnings(process), *admitted.warnings]
+            entry.warnings = self.driver_of(process).start_warnings(process)
         self.processes.add(entry)
         return entry
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.env_file import find_assignments
-from maxwell.config.exclusion_warnings import ENTRIES_MAX
+from maxwell.config.exclusion_mistakes import ENTRIES_MAX
 from maxwell.config.exclusions import directory_patterns
 from maxwell.config.redaction import SECRET_FORMS, SECRET_VALUE, Redactor, secret_variables
 from maxwell.errors import ConfigError

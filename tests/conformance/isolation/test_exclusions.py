@@ -1,10 +1,13 @@
 """`exclude`, `.maxwellignore` and a job's own repository, in each mode that copies files."""
 
 import os
-import re
+from tempfile import TemporaryFile
 
 import pytest
 
+from maxwell.client.work_directory import pack_directory
+from maxwell.errors import ConfigError
+from maxwell.records.api.models import Submission
 from support.conformance.deployment import cli, deploy
 from support.conformance.job import toml_table
 from support.conformance.tenant import ALLOW, HTTPS, Tenant
@@ -14,7 +17,7 @@ from support.vm_files import write_tree
 SCRIPT = f"""set -e; export {" ".join(map("=".join, ENVIRON.items()))}
 found=$(ls); echo $found > seen; mkdir target; echo job | tee target/new a.key > .maxwellignore
 git init -q r; cd r; {COMMIT}; git config core.fsmonitor 'touch ran'"""
-IGNORED = "target/\n.a, b\nscript # mistaken\n"
+IGNORED = "target/\n.a, b\n"
 JOB = ("--exclude", "*.key", "--energy-max", "10kJ", "--", "sh", "script")
 
 
@@ -29,7 +32,6 @@ def work(tmp_path):
 def check(done, work):
     assert done.code == 0, done.err
     assert shell(work, "cat seen a.key .maxwellignore; ls target") == f"script\nhost{IGNORED}big\n"
-    assert set(re.findall(r"ignore:(\d): pattern", done.err)) == {"3"}
     assert not list(work.glob("a.key.*"))
     assert shell(work / "r", "git status -s; git log --format=%s; ls") == "first\nf\n"
     for text in ("matches --exclude", "'a.key'", "'target'", "commented out"):
@@ -46,6 +48,20 @@ def test_carried_command(shared_deployment, work):
     assert "--exclude /target" in cli(*submit, "--input", "script", *JOB, cwd=work).err
 
 
+@pytest.mark.parametrize("kind", ["carry", "vm", "upload"])
+def test_mistaken_pattern_is_rejected(kind, shared_deployment, tmp_path):
+    work = write_tree(tmp_path, {".maxwellignore": "clients.csv # private", "clients.csv": "ada"})
+    if kind == "upload":
+        with TemporaryFile() as out, pytest.raises(ConfigError, match="ignore:1: pattern"):
+            pack_directory(Submission(process={"vm": True}, folder=str(work)), out)
+        return
+    words = ("run", "--vm")
+    if kind == "carry":
+        words = ("submit", "--node", shared_deployment("cluster").home.state, "--wait", "--carry")
+    done = cli(*words, "--", "cat", "clients.csv", cwd=work)
+    assert (done.code, "a comment needs a line of its own" in done.err) == (2, True), done.err
+
+
 def test_command_that_is_not_copied_is_rejected(shared_deployment, work):
     done = cli("submit", "--node", shared_deployment("node").home.state, "--carry", *JOB, cwd=work)
     assert "exclude: cannot be applied" in done.err
@@ -58,7 +74,6 @@ def test_command_that_is_not_copied_is_rejected(shared_deployment, work):
 )
 def test_vm(kind, work, tmp_path):
     if kind == "command":
-        assert "ignore:3: pattern" in cli("run", "-q", "--vm", "--", "true", cwd=work).err
         done = cli("run", "--vm", *JOB, cwd=work)
     elif kind == "fleet":
         process = {"name": "job", "command": ["sh", "script"], "vm": True, "folder": "work"}
@@ -71,11 +86,9 @@ def test_vm(kind, work, tmp_path):
             if kind == "tenant":
                 tenant = Tenant.issue(nodes.home)
                 done = tenant.cli(*submit, *JOB, cwd=work)
-                with tenant.connect() as node, pytest.warns(UserWarning, match="ignore:3: "):
-                    node.submit(["true"], vm=True, cwd=work, funds="1kJ").wait()
             else:
                 submit += ("--node", nodes.home.state)
                 done = cli(*submit, "--carry", *JOB, cwd=work)
                 plain = cli(*submit, "--", "true", cwd=work).err
-                assert ("ignore:3: " in plain, "cannot be sent" in plain) == (True, False)
+                assert "cannot be sent" not in plain
     check(done, work)

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import pytest
 
-from maxwell.config.exclusion_warnings import WARNINGS_MAX, exclusion_warnings
+from maxwell.config.exclusion_mistakes import check_exclusions
 from maxwell.config.exclusions import directory_patterns
 from maxwell.errors import ConfigError
 from maxwell.util.file_trees.archive.ignore_rules import IgnoreRules, parse_pattern, patterns_below
@@ -130,27 +130,27 @@ def test_unusable_file_is_rejected(tmp_path, script, message):
         ("- key", None, "bullet"),
     ],
 )
-def test_mistaken_line_is_warned_about_unless_it_matches(tmp_path, line, match, cause):
+def test_mistaken_line_is_rejected_unless_it_matches(tmp_path, line, match, cause):
     write_tree(tmp_path, {".maxwellignore": f"# note\nexcluded/\n{line}\n", "key": ""})
-    (warning,) = exclusion_warnings(tmp_path)
-    start, _, end = warning.partition(" matches nothing; ")
+    with pytest.raises(ConfigError) as caught:
+        check_exclusions(tmp_path)
+    start, _, end = caught.value.message.partition(" matches nothing; ")
     assert (start, cause in end) == (f"{tmp_path}/.maxwellignore:3: pattern {line!r}", True)
     write_tree(tmp_path, {match or line: ""})
-    assert exclusion_warnings(tmp_path) == []
+    check_exclusions(tmp_path)
 
 
 def test_usual_lines_need_not_match(tmp_path):
     lines = ["*.py[cod]", "*.py,cover", "*$py.class", r"\#*\#", r"z\[1]", "[ ,]x", "key  ", "é/"]
     lines += ["Network Trash Folder", "Read me.txt", r"\ a\ ", "  # note", "\t", "!keep", "~$*"]
     write_tree(tmp_path, {".maxwellignore": "\n".join(lines)})
-    assert exclusion_warnings(tmp_path) == []
+    check_exclusions(tmp_path)
 
 
-def test_warnings_cover_exclude_and_are_limited(tmp_path):
+def test_error_covers_exclude_and_counts_the_other_mistakes(tmp_path):
     write_tree(tmp_path, {".maxwellignore": "".join(f" {n}\n" for n in range(900))})
-    warnings = exclusion_warnings(tmp_path, [f"{tmp_path}/key"])
-    assert (len(warnings), warnings[0].startswith("exclude: ")) == (WARNINGS_MAX, True)
-    assert warnings[-1].endswith(f"(and 881 more, from {tmp_path}/.maxwellignore:20)")
+    with pytest.raises(ConfigError, match=r"^exclude: .* \(and 900 more\)"):
+        check_exclusions(tmp_path, [f"{tmp_path}/key"])
 
 
 def test_random_lines_are_rejected_or_checked(tmp_path):
@@ -160,7 +160,8 @@ def test_random_lines_are_rejected_or_checked(tmp_path):
         line = "".join(generator.choices("a!# \t\\[]*/,{}", k=generator.randint(1, 6)))
         (tmp_path / ".maxwellignore").write_text(line)
         with suppress(ConfigError):
-            checked += len(exclusion_warnings(tmp_path))
+            check_exclusions(tmp_path)
+            checked += 1
     assert checked
 
 

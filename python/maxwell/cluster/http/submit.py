@@ -51,7 +51,7 @@ from maxwell.cluster.transport.payload_limit import check_new_job
 from maxwell.config.account_names import split_account
 from maxwell.config.batches import batch_names, is_member_name
 from maxwell.config.cores import check_cores, check_gpus
-from maxwell.config.exclusion_warnings import exclusion_warnings
+from maxwell.config.exclusion_mistakes import check_exclusions
 from maxwell.config.exclusions import directory_patterns, requested_patterns
 from maxwell.config.job_options import JOB_OPTIONS
 from maxwell.config.job_rules import requests_vm, runs_command
@@ -148,13 +148,6 @@ def _is_finished_batch(process: api.Process | None) -> bool:
     return process is not None and bool(process.batch) and process.outcome is not None
 
 
-async def _exclusion_warnings(submission: api.Submission) -> list[str]:
-    if (path := carried_directory(submission)) is None:
-        return []
-    requested = requested_patterns(submission.process)
-    return await asyncio.to_thread(exclusion_warnings, path, requested)
-
-
 class SubmissionRouter:
     """Routes submissions to the cluster or the local engine.
 
@@ -194,6 +187,7 @@ class SubmissionRouter:
             return None
         directories, excluded = self._member.directories, ()
         requested = requested_patterns(submission.process)
+        await asyncio.to_thread(check_exclusions, path, requested)
         patterns = await asyncio.to_thread(directory_patterns, path, requested)
         paths, rules = submission.carried, IgnoreRules(patterns)
         if paths and paths.workdir != "." and rules.find(paths.workdir, is_directory=True):
@@ -224,9 +218,8 @@ class SubmissionRouter:
             )
         if any(encodable(name) != name for name in excluded):
             raise ConfigError(f"{path} has a repository or environment whose path is not UTF-8")
-        warnings = (*await _exclusion_warnings(submission), *packed.warnings)
         return CarriedDirectory(
-            self._member.name, str(path), packed.digest, warnings, excluded, patterns
+            self._member.name, str(path), packed.digest, tuple(packed.warnings), excluded, patterns
         )
 
     async def lacks_directory(self, retry: api.Submission) -> bool:
@@ -311,17 +304,15 @@ class SubmissionRouter:
         needs_reservation = config.restart != "never" and not is_retry
         if needs_reservation and await member.billing.balance(config.account) < 2 * config.funds_uj:
             return f"account {config.account!r} cannot reserve --funds again for a restart"
-        carried = replace(submission, carry=True)
         try:
-            job = await self._prepare(carried, None)
-            harmless = await _exclusion_warnings(carried)
+            job = await self._prepare(replace(submission, carry=True), None)
         except MaxwellError as error:  # The engine reports it if it also affects a pinned VM.
             return error.message
         except OSError as error:
             return f"failed to store its files: {error.strerror}"
         if job is None:
             return "only this node accepts its reward"
-        if set(job.row.warnings).difference(harmless):
+        if job.row.warnings:
             return "its directory has files that cannot be sent, such as symlinks that leave it"
         assert job.row.vm is not None
         providers = reconciler.metrics.providers

@@ -59,8 +59,6 @@ class PreparedWorkload(msgspec.Struct, frozen=True):
     artifact: Path
     info: ModuleInfo
     vm: AdmittedVm | None = None
-    warnings: tuple[str, ...] = ()
-    """The warnings about the directories that a VM receives."""
     hidden: tuple[str, ...] = ()
     """The files with secrets that a command's sandbox must hide."""
 

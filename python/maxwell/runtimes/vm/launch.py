@@ -27,7 +27,7 @@ from maxwell.runtimes.command.guest_environment import (
 from maxwell.runtimes.command.job_listeners import NO_LISTENERS
 from maxwell.runtimes.command.supervisor_protocol import NETWORK_VARIABLE
 from maxwell.runtimes.vm.checkpoint import encode_json, incompatibility, verify_snapshot
-from maxwell.runtimes.vm.files.shares import plan_shares, share_warnings
+from maxwell.runtimes.vm.files.shares import check_share_exclusions, plan_shares
 from maxwell.runtimes.vm.images.boot_files import boot_files
 from maxwell.runtimes.vm.images.delta import file_system_of, read_delta
 from maxwell.runtimes.vm.images.process import (
@@ -93,7 +93,6 @@ class PreparedVm(NamedTuple):
     sandbox: tuple[str, ...]
     excluded: tuple[str, ...] = ()
     """The host paths to leave out. A checkpoint remembers its own."""
-    warnings: tuple[str, ...] = ()
 
 
 class VmLaunch(NamedTuple):
@@ -126,6 +125,7 @@ def check_host(spec: ProcessConfig, *, cwd: str, progress: Progress) -> HostPlan
     if spec.sandbox is None:
         confinement = Confinement(env_files=spec.env_files)
         shares = plan_shares(cwd, spec.dirs, os.environ, confinement, patterns=spec.exclude)
+        check_share_exclusions(shares, spec)
     memory_mib = guest_memory_mib(spec.memory_max_bytes)
     _check_host_memory(memory_mib)
     backend = select_backend(emulate=spec.emulate, progress=progress)
@@ -152,8 +152,7 @@ def prepare_vm(
     )
     template = ensure_template(booted, sandbox, progress)
     excluded = tuple(path for share in shares for path in share.excluded)
-    warnings = share_warnings(shares, spec)
-    return PreparedVm(machine, image, str(template), sandbox, excluded, warnings)
+    return PreparedVm(machine, image, str(template), sandbox, excluded)
 
 
 def prepare_restore(checkpoint: Path, spec: JobRequest) -> PreparedVm:

@@ -100,15 +100,13 @@ def admit_without_image(
     spec: ProcessConfig, *, cwd: str, progress: Callable[[str], None]
 ) -> PreparedWorkload:
     """Checks all of a VM but its image; raises a `MaxwellError` if it cannot run on this host."""
-    from maxwell.runtimes.vm.files.shares import share_warnings
     from maxwell.runtimes.vm.images.boot_files import boot_files
     from maxwell.runtimes.vm.launch import check_host
 
     plan = check_host(spec, cwd=cwd, progress=progress)
     boot_files(progress)
     backend = AdmittedVm(plan.backend.description, plan.backend.is_emulated)
-    warnings = share_warnings(plan.shares, spec)
-    return replace(admitted_image(UNKNOWN_DIGEST, backend), warnings=warnings)
+    return admitted_image(UNKNOWN_DIGEST, backend)
 
 
 def verify_checkpoint(spec: JobRequest, checkpoint: Path) -> PreparedVm:
@@ -134,7 +132,7 @@ def admitted_machine(prepared: PreparedVm) -> PreparedWorkload:
     machine = prepared.machine
     dumped_bytes = machine.memory_mib << 20 if machine.backend.monitor == "firecracker" else 0
     backend = AdmittedVm(machine.backend.description, machine.backend.is_emulated, dumped_bytes)
-    return replace(admitted_image(machine.image_digest, backend), warnings=prepared.warnings)
+    return admitted_image(machine.image_digest, backend)
 
 
 def admitted_image(digest: str, backend: AdmittedVm) -> PreparedWorkload:

@@ -108,11 +108,7 @@ class BatchControl:
             Path(request.folder),
             self._engine.clock.source.wall_s(),
             cluster_job=request.cluster_job,
-            warnings=(
-                *self._engine.driver_of(config).start_warnings(config),
-                *admitted.warnings,
-                *request.warnings,
-            ),
+            warnings=(*self._engine.driver_of(config).start_warnings(config), *request.warnings),
             fleet_warnings=request.fleet_warnings,
             vm_backend="" if admitted.vm is None else admitted.vm.backend,
             tasks=request.tasks,

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from maxwell.config.exclusion_warnings import exclusion_warnings
+from maxwell.config.exclusion_mistakes import check_exclusions
 from maxwell.config.exclusions import directory_patterns
 from maxwell.records.run_directory import NODE_DIR
 from maxwell.records.run_marks import is_batch_run, is_batch_run_entry
@@ -95,19 +95,16 @@ def plan_shares(
     return tuple(shares.values())
 
 
-def share_warnings(shares: Sequence[Share], spec: AssignedJob) -> tuple[str, ...]:
-    """Returns the warnings about each share's exclusions.
+def check_share_exclusions(shares: Sequence[Share], spec: AssignedJob) -> None:
+    """Applies `check_exclusions` to each share.
 
     Share 0 is the working directory, to which alone the job's `exclude` applies. It is skipped if
     it is a copy from a client or another node, because the sender has checked it.
     """
     is_copy = bool(spec.directory_id or spec.guest_folder)
-    return tuple(
-        warning
-        for host, index in originals(shares).items()
-        if index or not is_copy
-        for warning in exclusion_warnings(Path(host), () if index else spec.exclude)
-    )
+    for host, index in originals(shares).items():
+        if index or not is_copy:
+            check_exclusions(Path(host), () if index else spec.exclude)
 
 
 class _Layout:

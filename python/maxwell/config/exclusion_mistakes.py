@@ -1,4 +1,4 @@
-"""Warns about exclusion patterns that look mistaken and match nothing, and so could leak files.
+"""Rejects exclusion patterns that look mistaken and match nothing, and so could leak files.
 
 Such patterns are valid, and git reads them in the same way. A pattern that only names an absent
 file is normal, so both conditions must hold.
@@ -13,6 +13,7 @@ from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.config.exclusions import directory_patterns, numbered_patterns
+from maxwell.errors import ConfigError
 from maxwell.util.file_trees.archive.directory_walk import open_directory, walk
 from maxwell.util.file_trees.archive.ignore_rules import IGNORE_FILE, IgnoreRules
 
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
 
     from maxwell.util.file_trees.archive.directory_walk import TreeEntry
 
-WARNINGS_MAX: Final = 20
 ENTRIES_MAX: Final = 200_000
 """Limit on each search for a match. It equals the number of files that a VM can receive."""
 _DELIBERATE: Final = re.compile(r"(?<!\\)\[[^][]*\]|\\[][ #!?]|^\*(\.py)?,(cover|v)$")
@@ -45,13 +45,13 @@ class _Suspect(NamedTuple):
     cause: str
 
 
-def exclusion_warnings(directory: Path, exclude: Sequence[str] = ()) -> list[str]:
+def check_exclusions(directory: Path, exclude: Sequence[str] = ()) -> None:
     """Checks a directory's ignore file and `exclude`. Lists files only if a pattern looks mistaken.
 
     Call this on the user's own directory, because a copy lacks the files that do match.
 
     Raises:
-        ConfigError: as `directory_patterns` does.
+        ConfigError: MX1006 for such a pattern, and as `directory_patterns` does.
     """
     rules = IgnoreRules(directory_patterns(directory, exclude))
     sources = dict.fromkeys(exclude, "exclude")
@@ -64,13 +64,14 @@ def exclusion_warnings(directory: Path, exclude: Sequence[str] = ()) -> list[str
     ]
     unmatched = _unmatched(directory, (suspect.pattern for suspect in suspects), rules)
     suspects = [suspect for suspect in suspects if suspect.pattern in unmatched]
-    warnings = [
-        f"{source}: pattern {pattern[:80]!r} matches nothing; {cause}"
-        for source, pattern, cause in suspects[:WARNINGS_MAX]
-    ]
-    if rest := suspects[WARNINGS_MAX:]:
-        warnings[-1] += f" (and {len(rest):,} more, from {rest[0].source})"
-    return warnings
+    if suspects:
+        source, pattern, cause = suspects[0]
+        more = f" (and {len(suspects) - 1:,} more)" if suspects[1:] else ""
+        raise ConfigError(
+            f"{source}: pattern {pattern[:80]!r} matches nothing; {cause}{more}",
+            code="MX1006",
+            hint="correct it; if a name does have that character, put it in brackets, as in a[,]b",
+        )
 
 
 def _likely_mistake(pattern: str, directory: Path) -> str:
