@@ -131,8 +131,8 @@ def test_stalled_trials_make_room_for_new_ones(race):
     assert any("place in memory" in trial.reason for trial in result.trials)
 
 
-def test_hung_judge_times_out_without_ending_the_race(race):
-    judge = "[ $MAXWELL_INDEX = 1 ] && sleep 9999; cat score"
+def test_hung_judge_gives_no_score_and_does_not_end_the_race(race):
+    judge = "[ $MAXWELL_INDEX = 1 ] && echo loss=0 && sleep 9999; cat score"
     result = race("true", "echo loss=4 > score", judge=judge, judge_timeout="8 s")
     assert [trial.value for trial in by_number(result)] == [None, 4]
     assert any("did not complete" in warning for warning in result.warnings)

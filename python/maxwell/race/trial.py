@@ -277,7 +277,7 @@ class Trial:
     async def run_judge(self) -> list[float]:
         """Scores the trial's directory while the trial is held, and returns the score to record.
 
-        The score is NaN if the judge printed none, or reached the dollar limit.
+        The score is NaN if the judge printed none, or did not complete.
 
         Raises:
             InsufficientEnergy: the account cannot fund the judge.
@@ -314,15 +314,13 @@ class Trial:
         reader.finish()
         # Test runners exit with an error when a test fails, so the exit code is not a problem.
         self.judge_problem = "" if judge.status.outcome == "finished" else exit_text(judge.status)
-        values = reader.take_values()
         is_cut_short = any(bill.refused or bill.truncated for bill in judge.status.models)
         if limit_microusd is not None and is_cut_short:
             self.judge_problem = self.judge_problem or "a model call was refused or shortened"
             if self.is_resident:
                 return []  # Its exit may free enough for another run of the judge.
-            values = []
         self.reader, self.judge_uj, self.is_scored = reader, judge.metered_uj, True
-        self.last_value = (math.nan, *values)[-1]
+        self.last_value = math.nan if self.judge_problem else (math.nan, *reader.take_values())[-1]
         return [self.last_value]
 
     def _retire_judge(self) -> None:
