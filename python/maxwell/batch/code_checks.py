@@ -69,6 +69,10 @@ class CodeChange:
             )
         if self._judge is not None:
             code = code.with_judge(self._judge, replaces_verdicts=scored > 0)
+        if found := self._found:
+            agent = code.agent.with_new_inputs(found.agent).without(code.work)
+            judge = code.judge and code.judge.with_new_inputs(found.judge).without(code.work)
+            code = replace(code, agent=agent, judge=judge)
         if self._agent is None or not runs_command:
             return code
         changed = [*self._agent.changed_files(code.agent), *code.changed_env]

@@ -18,14 +18,16 @@ from msgspec.structs import replace
 from maxwell.batch.core.template import step_values
 from maxwell.batch.core.versions import ENV_FILE, Code, FoundCode, is_env_file
 from maxwell.batch.loaded_settings import loads_settings, paths_of_function, settings_in
+from maxwell.batch.named_inputs import named_inputs
+from maxwell.batch.submission import without_secrets
 from maxwell.config.tasks import TaskTemplate
 from maxwell.config.variants import variants
 from maxwell.records.function_command import function_of
 from maxwell.runtimes.command.named_code import named_code
-from maxwell.runtimes.command.own_files.named_paths import paths_of_code
+from maxwell.runtimes.command.own_files.named_paths import NamedPaths, paths_of_code
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from maxwell.batch.core.versions import Digests
     from maxwell.config import JobRequest, ProcessConfig
@@ -36,8 +38,14 @@ _VARIANTS_MAX: Final = 256
 _GIT_TIMEOUT_S: Final = 2
 
 
-def found_code(config: ProcessConfig, tasks: TaskTemplate | None) -> FoundCode | None:
-    """Returns None if a batch has no score, or runs no code from this machine's files."""
+def found_code(
+    config: ProcessConfig, tasks: TaskTemplate | None, *, is_watched: bool = False
+) -> FoundCode | None:
+    """Returns None if a batch has no score, or runs no code from this machine's files.
+
+    Only a judged batch that `is_watched` has inputs. Without a watch on its jobs, as in a cluster,
+    nothing would tell inputs from the files that the jobs write.
+    """
     is_scored = tasks is not None or bool(config.judge)
     if not (is_scored and config.command) or config.is_tenant or config.directory_id:
         return None
@@ -48,6 +56,10 @@ def found_code(config: ProcessConfig, tasks: TaskTemplate | None) -> FoundCode |
         is_function = function_of(config.judge) is not None  # Its `judge_folder` is its package.
         as_judge = config if is_function else replace(config, project_folder=config.judge_folder)
         judge, _ = _code(config.judge, ["sh", "-c", config.judge], as_judge, tasks)
+        if is_watched:
+            agent = _with_inputs(agent, _agent_paths(config, tasks), config.command, config)
+            judge_paths = NamedPaths(["sh", "-c", config.judge])
+            judge = _with_inputs(judge, judge_paths, config.judge, as_judge)
     return FoundCode(agent=agent, judge=judge, variant_files=variant_files)
 
 
@@ -97,6 +109,40 @@ def _function_code(function: FunctionId, config: JobRequest) -> Code:
     )
 
 
+def _agent_paths(config: JobRequest, tasks: TaskTemplate) -> NamedPaths:
+    """Returns the paths in a command, in the variables that were given for it, and in variants."""
+    given = without_secrets({k: v for k, v in config.env if k in (tasks.variables or ())})
+    paths = NamedPaths()
+    for variant in islice(variants(tasks.vary), _VARIANTS_MAX):
+        for template in _step_templates(config, variant):
+            paths.include(NamedPaths(template.fill(config.command, [])))
+            paths.read.update(template.fill(given.values(), []), template.provided.values())
+    return paths
+
+
+def _with_inputs(
+    code: Code, paths: NamedPaths, given: str | Sequence[str], config: JobRequest
+) -> Code:
+    """Adds the inputs that `paths` or the code name, apart from the task list."""
+    if function := function_of(given):
+        sources = function.sources()
+        files = [*map(Path, sources.files)]
+        paths.include(paths_of_function(sources))
+    else:
+        files = [Path(path) for path in code.files if not is_env_file(path)]
+        paths.include(paths_of_code(files))
+    homes = {config.project_folder or config.judge_folder, config.folder}
+    found = named_inputs(paths, {*filter(None, homes), *(file.parent for file in files)})
+    others = {*code.files, *config.judge_only_files}
+    inputs = (path for path in found if others.isdisjoint((path, os.path.realpath(path))))
+    return replace(code, inputs=_digests(inputs))
+
+
+def _step_templates(config: JobRequest, variant: dict[str, str]) -> Iterator[TaskTemplate]:
+    for value in step_values(config) or [""]:
+        yield TaskTemplate([], provided={config.escalate.partition("=")[0]: value} | variant)
+
+
 def _digests(paths: Iterable[str]) -> Digests:
     return {path: digest for path in paths if (digest := file_digest(path))}
 
@@ -113,10 +159,7 @@ def _files(
     """Returns a variant's code files for all steps, but none from a task's own directory."""
     folder = Path(os.path.normpath((config.folder or Path("/")) / tasks.folder))
     env = dict(config.env) if config.env_only else {**os.environ, **dict(config.env)}
-    commands: dict[tuple[str, ...], None] = {}
-    for value in step_values(config) or [""]:
-        provided = {config.escalate.partition("=")[0]: value}
-        commands[*TaskTemplate([], provided=provided | variant).fill(words, [])] = None
+    commands = dict.fromkeys(tuple(one.fill(words, [])) for one in _step_templates(config, variant))
     project = None if config.vm else config.project_folder or config.judge_folder
     paths: list[Path] = []
     for command in commands:  # See `own_files.commands`.

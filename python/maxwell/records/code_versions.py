@@ -19,7 +19,7 @@ class CodeVersion(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     scored_before: int = 0
     """The number of rows that had a verdict on an earlier agent's answer when it took over."""
     changed_env: tuple[str, ...] = ()
-    """The variables, or the `.env` file, in which it differs from the agent before it."""
+    """The variables, `.env` file or prompts in which it differs from the agent before it."""
     is_unplanned: bool = False
     """Whether it appeared while attempts were running, which may have used either version."""
 

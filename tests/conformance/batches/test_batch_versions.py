@@ -435,3 +435,82 @@ def test_advised_command_shows_the_file_that_an_attempt_lacked(run):
     advised = done.err.partition("to continue, run `maxwell ")[2].partition("`")[0]
 
     assert cli(*shlex.split(advised)).code == 0
+
+
+@pytest.mark.parametrize(
+    ("name", "source", "words"),
+    [
+        ("prompt.txt", "ANSWER = open('prompt.txt').read()", ()),
+        ("texts/a.md", "ANSWER = (Path(__file__).parent / 'texts' / 'a.md').read_text()", ()),
+        ("a.yaml", "ANSWER = open(sys.argv[-1]).read()", ("--", *AGENT[1:], "a.yaml")),
+        ("a.txt", "ANSWER = open(os.environ['TEXT']).read()", ("--env=TEXT=a.txt", *AGENT)),
+        ("a.txt", "ANSWER = open(sys.argv[-1]).read()", ("--vary=v=a", *AGENT, "{v}.txt")),
+    ],
+    ids=["string", "joined", "argument", "variable", "variant"],
+)
+def test_edited_prompt_makes_another_agent(run, name, source, words):
+    Path("answers.py").write_text(f"import os, sys\nfrom pathlib import Path\n{source}\n")
+    Path(name).parent.mkdir(exist_ok=True)
+    Path(name).write_text("42")
+    run.start("--tasks-max", "1", *JUDGE, *(words or AGENT))
+    Path(name).write_text("7")
+
+    refused = run.again("resume")
+
+    assert (refused.code, f"first verdict ({Path(name).name})" in refused.err) == (2, True)
+    allowed = run.again("resume", "--allow-new-agent")
+    assert f"with another {Path(name).name} after 1 verdict" in allowed.err
+    code = json.loads(output_of("audit", "out", "--json"))["score"]["code"]
+    assert {name for one in code["agents"] for name in one["files"]} == {"agent.py", "answers.py"}
+
+
+def test_edit_of_a_prompt_stops_the_batch(run):
+    Path("answers.py").write_text("ANSWER = open('prompt.txt').read()\n")
+    Path("prompt.txt").write_text("42")
+    Path("on-t1").write_text("true")
+    Path("on-t2").write_text("echo 7 > prompt.txt")
+
+    done = run.start("--parallel", "1", *JUDGE, *AGENT)
+
+    assert "the agent was edited during the batch (prompt.txt)" in done.err
+    assert run.again("resume").code == 2
+    Path("prompt.txt").write_text("42")
+    run.again("resume")
+    assert run.scores() == ["solved"] * 4
+
+
+def test_edited_data_of_the_judge_judges_again(run):
+    Path("judge.sh").write_text("grep -qxf key.txt\n")
+    Path("key.txt").write_text("41\n")
+    run.start("--tasks-max", "2", *JUDGE, *AGENT)
+    Path("key.txt").write_text("42\n")
+
+    run.again("resume")
+
+    assert run.scores() == ["solved"] * 4
+    assert run.ran() == ["t1", "t2", "t3", "t4"]
+
+
+@pytest.mark.parametrize("words", [(), ("--workdir", "work/{id}")])
+def test_files_that_the_agent_writes_are_not_its_inputs(run, words):
+    Path("answers.py").write_text(
+        "import pathlib, sys\nANSWER = 42\n"
+        "def save(name, text): pathlib.Path(__file__).with_name(name).write_text(text)\n"
+        "save('last_prompt.txt', sys.argv[1]), save('same.txt', 'old'), save('new.json', '1')\n"
+        "if sys.argv[1] == 't2': save('notes.md', 'late')\n"
+        "if sys.argv[1] == 'never': save('cache.json', ''), open('seen.txt', 'a')\n"
+        "LIST = 'tasks.json'\n"
+    )
+    names = ["last_prompt.txt", "same.txt", "notes.md", "cache.json", "seen.txt"]
+    for name in names:
+        Path(name).write_text("old")
+    Path("tasks.json").write_text(json.dumps([{"id": f"t{n}"} for n in range(1, 5)]))
+    options = ("--tasks=tasks.json", "--parallel=1", "--tasks-max=3", *words, *JUDGE)
+    assert cli("run", "--out=out", "--name=b", *options, *AGENT).code == 0
+    for name in (*names, "new.json", "tasks.json"):
+        Path(name).write_text("from a run of the agent alone")
+
+    done = run.again("resume")
+
+    assert run.scores() == ["solved"] * 4
+    assert "versions" not in done.err

@@ -92,3 +92,20 @@ def test_confined_function_does_not_run_without_its_settings(project):
         project.rows(script % "")
 
     assert column(project.rows(script % "env_file='.env'"), "job_output") == ["a\n"]
+
+
+def test_edited_prompt_makes_another_agent(project):
+    project.write("prompt.txt", "a")
+    project.rows("""
+        import pathlib
+        PROMPT, unused = pathlib.Path("prompt.txt"), "not-pickled"
+        ask = lambda row: PROMPT.read_text() if row else row.unused
+        run = maxwell.run_batch(ask, list("12"), judge="grep -q a", tasks_max=1, out="out")
+    """)
+    project.write("prompt.txt", "b")
+
+    refused = project.cli("resume", "--run", "out")
+
+    assert (refused.returncode, "first verdict (prompt.txt)" in refused.stderr) == (2, True)
+    (sources,) = project.path.glob("out/node/functions/*/sources.json")
+    assert "not-pickled" not in sources.read_text()

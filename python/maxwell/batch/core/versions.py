@@ -36,22 +36,36 @@ class Code(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     Attributes:
         command_sha256: identifies its command line.
         function_sha256: that of the function that it runs, if any.
+        inputs: its prompts and other data; see `named_inputs`. These digests are never published.
     """
 
     command_sha256: str = ""
     function_sha256: str = ""
     files: Digests = {}
+    inputs: Digests = {}
     git_commit: str = ""
 
     def without(self, paths: Collection[str]) -> Code:
-        return replace(self, files={k: v for k, v in self.files.items() if k not in paths})
+        files = {k: v for k, v in self.files.items() if k not in paths}
+        inputs = {k: v for k, v in self.inputs.items() if k not in paths}
+        return replace(self, files=files, inputs=inputs)
+
+    def with_edits(self, edits: Digests) -> Code:
+        files = {path: edits.get(path, sha) for path, sha in self.files.items()}
+        inputs = {path: edits.get(path, sha) for path, sha in self.inputs.items()}
+        return replace(self, files=files, inputs=inputs)
+
+    def with_new_inputs(self, found: Code | None) -> Code:
+        return self if found is None else replace(self, inputs=found.inputs | self.inputs)
 
     def changed_files(self, earlier: Code) -> list[str]:
+        """An input that has come or gone does not count, because outputs do that."""
         paths = {**self.files, **earlier.files}
-        return [path for path in paths if self.files.get(path) != earlier.files.get(path)]
+        changed = [path for path in paths if self.files.get(path) != earlier.files.get(path)]
+        return changed + [k for k, sha in self.inputs.items() if earlier.inputs.get(k, sha) != sha]
 
     def differs_from(self, earlier: Code) -> bool:
-        return (self.command_sha256, self.files) != (earlier.command_sha256, earlier.files)
+        return self.command_sha256 != earlier.command_sha256 or bool(self.changed_files(earlier))
 
     def version(self) -> CodeVersion:
         if not (files := {path: sha for path, sha in self.files.items() if not is_env_file(path)}):
@@ -83,7 +97,7 @@ class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
     """The code that a batch's jobs must run.
 
     Attributes:
-        work: files that look like code, but that its jobs have turned out to write.
+        work: files that look like code or inputs, but that its jobs have turned out to write.
         rewritten: the judge's files that changed before its first verdict, and so may be work.
         changed_env: the variables that a run which only judged has changed for the agent too.
     """
@@ -128,8 +142,10 @@ class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
         return replace(self, versions=replace(self.versions, agents=(*agents, version)))
 
     def _changed_settings(self, agent: Code) -> tuple[str, ...]:
-        has_other_file = any(map(is_env_file, agent.changed_files(self.agent)))
-        return (*self.changed_env, ENV_FILE) if has_other_file else self.changed_env
+        """Names the changes that the digest of a version does not show."""
+        changed = agent.changed_files(self.agent)
+        files = (PurePath(one).name for one in changed if is_env_file(one) or one in agent.inputs)
+        return (*self.changed_env, *dict.fromkeys(files))
 
     def with_judge(self, judge: Code, *, replaces_verdicts: bool) -> TrackedCode:
         earlier = self.versions.judges if replaces_verdicts else self.versions.judges[:-1]

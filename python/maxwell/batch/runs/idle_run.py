@@ -94,4 +94,5 @@ def _has_same_judge(run: SavedRun) -> bool:
         fleet = parse_fleet(tables, Path(work.folder), source=Source("run"), use="submission")
     except MaxwellError, TypeError, msgspec.MsgspecError:
         return False
-    return not CodeChange(record.code, found_code(fleet.processes[0], record.tasks)).has_new_judge
+    found = found_code(fleet.processes[0], record.tasks, is_watched=True)
+    return not CodeChange(record.code, found).has_new_judge

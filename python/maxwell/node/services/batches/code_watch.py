@@ -3,6 +3,9 @@
 An edit of the agent or of the judge stops the batch, unless the judge has not been used yet. But
 jobs that share a directory may write files that look like code. Such a file is recorded as their
 *work*, and is no longer watched.
+
+Nothing shows who has written an input. So any that changes during a run is work too, except for a
+prompt of the agent that has outlasted an attempt.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ from msgspec.structs import replace
 from maxwell.batch.code_digests import file_digest, found_code
 from maxwell.batch.core.fair_chance import had_fair_chance
 from maxwell.batch.core.versions import describe_files, is_env_file
+from maxwell.batch.named_inputs import is_prompt
 from maxwell.config.tasks import VARIABLE_PREFIX
 from maxwell.records.exit_causes import Cancellation
 from maxwell.runtimes.command.python_modules import read_text
@@ -60,9 +64,12 @@ class CodeWatch:
         """The tasks whose command has ended, and whose judge has not."""
         self._judge_edit = ""
         """Why no further verdict of this run counts, even if the edit is reverted."""
+        self._input_states = {path: _state(path) for path in _inputs(core.template.code)}
+        """Unlike a digest, a state also shows that a job has written the same contents again."""
 
     def allows_start(self) -> bool:
         """Cancels the queued tasks and returns False if the next job would run edited code."""
+        self._note_written_inputs()
         self._check_judge(None)
         reason = self._judge_edit
         if not (reason or self._core.is_judge_next) and (edits := self._agent_edits()):
@@ -73,12 +80,14 @@ class CodeWatch:
 
     def before_judge(self, job: ProcessConfig) -> None:
         """Checks for edits that a job's command may have seen or made, before its judge starts."""
+        self._note_written_inputs()
         self._note_agent_version(job)
         self._check_judge(job)
         self._judging.add(job.index)
 
     def checked_exit(self, job: ProcessConfig, exited: Process) -> Process:
         """Returns a job's final status. An edited judge loses its verdict, and stops the batch."""
+        self._note_written_inputs()
         # A judge may have outlasted a restart of the node, which empties `_judging`.
         was_judged = job.index in self._judging or (exited.judging and exited.judging.has_verdict)
         if not was_judged and (exited.exit_code == 0 or had_fair_chance(job, exited)):
@@ -95,15 +104,17 @@ class CodeWatch:
 
     def before_close(self) -> None:
         """Marks as work the files that have appeared where unchanged code looks for them."""
+        self._note_written_inputs()
         template = self._core.template
-        if (code := template.code) is None or not self._shares_directory:
+        if (code := template.code) is None or not (self._shares_directory or code.judge):
             return
-        if (found := found_code(template.config, template.tasks)) is None:
+        if (found := found_code(template.config, template.tasks, is_watched=True)) is None:
             return
         work: set[str] = set()
         for old, new in ((code.agent, found.agent), (code.judge, found.judge)):
             if old and new and old.files.items() <= new.files.items():
-                work |= new.files.keys() - old.files.keys()
+                work |= new.inputs.keys() - old.inputs.keys()
+                work |= new.files.keys() - old.files.keys() if self._shares_directory else set()
         self._update(code.with_work(work))
 
     @property
@@ -124,12 +135,27 @@ class CodeWatch:
         core = self._core
         has_run_command = core.result(job.index).judged_next is None
         if has_run_command and (edits := self._agent_edits()) and (code := core.template.code):
-            agent = replace(code.agent, files=code.agent.files | edits)
+            agent = code.agent.with_edits(edits)
             self._update(code.with_unplanned_agent(agent, self._scored()))
 
     def _agent_edits(self) -> Digests:
         code = self._core.template.code
-        return {} if code is None else self._edits(code.agent, None)
+        if code is None:
+            return {}
+        digests = ((path, self._digest(path)) for path in self._prompts(code))
+        prompts = {path: sha for path, sha in digests if sha not in ("", code.agent.inputs[path])}
+        return self._edits(code.agent, None) | prompts
+
+    def _note_written_inputs(self) -> None:
+        """Records the inputs that have changed in this run as work, apart from edited prompts."""
+        code = self._core.template.code
+        changed = {path for path in _inputs(code) if _state(path) != self._input_states.get(path)}
+        if code is not None and changed:
+            self._update(code.with_work(changed.difference(self._prompts(code))))
+
+    def _prompts(self, code: TrackedCode) -> list[str]:
+        """Returns the agent's prompts, once an attempt has shown that it does not write them."""
+        return [*filter(is_prompt, code.agent.inputs)] if self._scored() else []
 
     def _check_judge(self, job: ProcessConfig | None) -> None:
         """Accepts an edited judge if it is unused and no file is gone; else sets `_judge_edit`."""
@@ -141,7 +167,7 @@ class CodeWatch:
         code = self._core.template.code or code  # `_edits` may have changed it.
         assert code.judge is not None, "BUG: the judge is gone"
         if self._is_judge_unused and all(edits.values()):  # A missing file has an empty digest.
-            judge = replace(code.judge, files=code.judge.files | edits)
+            judge = code.judge.with_edits(edits)
             code = replace(code, rewritten=code.rewritten.union(edits))
             self._update(code.with_judge(judge, replaces_verdicts=False))
         else:
@@ -159,11 +185,8 @@ class CodeWatch:
         return {path: digest for path, digest in edits.items() if path not in work}
 
     def _digest(self, path: str) -> str:
-        try:
-            status = os.stat(path)
-        except OSError:
+        if not (state := _state(path)):
             return ""
-        state = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
         now_s = since_s = self._clock.monotonic_s()
         if (known := self._readings.get(path)) is not None and known.state == state:
             if known.is_settled:
@@ -185,6 +208,19 @@ class CodeWatch:
     def _stop(self, reason: str) -> None:
         if self._core.cursor.cancellation is None:
             self._core.cursor.cancel(Cancellation("finished", reason, "run_ended"))
+
+
+def _state(path: str) -> tuple[int, ...]:
+    """Returns what any write to a file changes; empty if the file is missing."""
+    try:
+        status = os.stat(path)
+    except OSError:
+        return ()
+    return (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+
+
+def _inputs(code: TrackedCode | None) -> list[str]:
+    return [*code.agent.inputs, *(code.judge.inputs if code.judge else ())] if code else []
 
 
 def _is_work(path: str, code: TrackedCode, job: JobRequest) -> bool:

@@ -323,8 +323,9 @@ def _missing_submission(name: str, ended: BatchProgress) -> ConfigError:
 
 def code_of(config: ProcessConfig, request: Submit, tasks: TaskTemplate | None) -> FoundCode | None:
     """Returns a submitted batch's code. Another node may have its directory, and have read it."""
-    is_elsewhere = bool(request.cluster_job) and config.folder == Path("/")
-    return request.found_code if is_elsewhere else found_code(config, tasks)
+    if request.cluster_job and config.folder == Path("/"):
+        return request.found_code
+    return found_code(config, tasks, is_watched=not request.cluster_job)
 
 
 def check_next_pick(config: JobRequest, request: Submit, batch: Process) -> None:
