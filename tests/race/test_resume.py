@@ -149,6 +149,16 @@ def test_code_that_a_trial_writes_is_no_edit(race, tmp_path, cwd, work):
     assert run().best.value == run().best.value == 1
 
 
+def test_program_that_a_trial_builds_is_no_edit(race, tmp_path):
+    write_tree(tmp_path, {"Makefile": "all:\n\tcp /bin/echo bench\n"})
+    shutil.copy("/bin/false", tmp_path / "bench")
+    run = partial(race, "make && ./bench loss=1")
+    assert run().best.value == run().best.value == 1
+    shutil.copy("/bin/true", tmp_path / "bench")
+    with pytest.raises(ConfigError, match="bench changed"):
+        run()
+
+
 def test_race_that_moved_with_its_code_is_resumed(state, tmp_path, monkeypatch):
     options = {"budget": "200 J", "minimize": LOSS, "node": state, "out": "out", "resume": True}
     monkeypatch.chdir(write_tree(tmp_path / "old", {"train.sh": "echo loss=1"}))

@@ -1,13 +1,15 @@
 """Identifies the code and the variables of a trial, so that `--resume` ranks only one program.
 
-A trial's *own* directory is a `--workdir` with placeholders. The code there may be its work, so it
-is read when an attempt ends. All other code is *shared*, and is read when an attempt starts.
+A trial's *own* code may be its work, so it is read when an attempt ends. That is any compiled
+program, and all code in a `--workdir` with placeholders. The rest is *shared*, and is read when an
+attempt starts.
 """
 
 from __future__ import annotations
 
 import hashlib
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -26,6 +28,7 @@ if TYPE_CHECKING:
 
     from maxwell.race.grid import TrialSpec
 
+_ELF_MAGIC: Final = b"\x7fELF"
 _digest: Final = cached_per_file(lambda path: file_digest(str(path)))
 
 
@@ -42,7 +45,7 @@ def shared_code(spec: TrialSpec) -> Code:
 
 
 def own_code(spec: TrialSpec) -> Code:
-    return _code(spec, spec.judge, is_own=True) if _has_own_directory(spec) else Code()
+    return _code(spec, spec.judge, is_own=True)
 
 
 def variable_digests(spec: TrialSpec) -> dict[str, str]:
@@ -70,12 +73,19 @@ def _code(spec: TrialSpec, judge: str | None, *, is_own: bool) -> Code:
         for path in paths:
             is_inside = path.is_relative_to(folder)
             name = str(path.relative_to(folder) if is_inside else path)
-            if is_own == (is_inside and _has_own_directory(spec)) and name.isprintable():
+            may_be_work = (is_inside and _has_own_directory(spec)) or _is_compiled(path)
+            if is_own == may_be_work and name.isprintable():
                 found[name] = _digest(path)
         return found
 
     argv = spec.template.fill(spec.number, spec.parameters).argv  # Even if only its judge runs.
     return Code(digests(argv), digests(["sh", "-c", judge]) if judge else {})
+
+
+def _is_compiled(path: Path) -> bool:
+    with suppress(OSError), open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
+        return file.read(len(_ELF_MAGIC)) == _ELF_MAGIC
+    return False
 
 
 def _has_own_directory(spec: TrialSpec) -> bool:
