@@ -8,10 +8,12 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.cluster.core import leases
+from maxwell.cluster.http.handlers import ClusterHandlers
 from maxwell.cluster.jobs import local, result_store
 from maxwell.cluster.jobs.file_transfer import JobFiles
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
 from maxwell.config.job_options import SCHEMA_MIN, SCORES_SCHEMA
+from maxwell.errors import NodeError
 from maxwell.records.task_results import TaskList
 from support.simulation.jobs import PROVIDER_KEY
 from support.simulation.machine.programs import Script, Sleep, Write
@@ -141,6 +143,26 @@ async def test_killed_judge_is_resumed_alone(world):
     await drain(b)
     assert (await resume(batch, a)).succeeded == 1
     assert_judged_on(batch, a)
+
+
+@pytest.mark.slow
+@simulated
+async def test_resume_is_refused_if_its_variables_were_not_compared(world, monkeypatch):
+    a, b = await funded_cluster(world, "ab")
+    batch = define(world, a)
+    await start_long_judge(world, batch, b)
+
+    async def still_running(*_):
+        raise NodeError("the batch is still running", code="MX2005")
+
+    await a.client.ask(requests.kill(batch.name))
+    await finish(batch)
+    work = await a.client.ask(requests.retry_submission(batch.name, resume=True))
+    work.process |= {"env": PROVIDER_KEY | {"MODEL": "another"}}
+    monkeypatch.setattr(ClusterHandlers, "_kept_submission", still_running)
+
+    with pytest.raises(NodeError, match="could not be compared"):
+        await a.client.ask(requests.submit(work))
 
 
 @pytest.mark.slow

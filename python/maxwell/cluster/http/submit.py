@@ -165,7 +165,7 @@ class SubmissionRouter:
         locator: JobLocator,
         submit_local: Callable[[api.Submission, tuple[str, ...]], Awaitable[list[str]]],
         *,
-        changed_env: Callable[[api.Submission], Awaitable[tuple[str, ...]]],
+        changed_env: Callable[[api.Submission], Awaitable[tuple[str, ...] | None]],
         engine: EngineClient,
         killer: JobKiller,
     ) -> None:

@@ -287,14 +287,16 @@ class Handlers:
         text = with_total(kept.text, kept.total_microusd)
         return msgspec.json.decode(text, type=api.Submission)
 
-    async def _changed_env(self, retry: api.Submission) -> tuple[str, ...]:
+    async def _changed_env(self, retry: api.Submission) -> tuple[str, ...] | None:
         """Returns `Submit.changed_env`. The engine cannot compare an encrypted submission."""
         process = retry.process or {}
-        if retry.is_retry and process.get("judge"):
-            with suppress(MaxwellError):  # The engine says why the batch cannot continue.
-                wanted = GetRetrySubmission(str(process["name"]), is_resume=True)
-                return changed_variables(await self._kept_submission(wanted), retry)
-        return ()
+        if not (retry.is_retry and process.get("judge")):
+            return ()
+        try:
+            wanted = GetRetrySubmission(str(process["name"]), is_resume=True)
+            return changed_variables(await self._kept_submission(wanted), retry)
+        except MaxwellError:
+            return None  # The engine refuses the request, unless it repeats an accepted one.
 
     async def retry_submission(self, request: Request) -> Response:
         is_resume = _query(request, "retry_submission").flag("resume")

@@ -156,8 +156,8 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     has_changed_judge: bool = False
     """Whether the engine has found that the judge's command or code differs from the last run's."""
     allows_new_agent: bool = False
-    changed_env: tuple[str, ...] = ()
-    """The variables that a judged batch's retry has added or changed."""
+    changed_env: tuple[str, ...] | None = ()
+    """The variables that a judged batch's retry has added or changed; None if that is unknown."""
     missing_env: tuple[str, ...] = ()
     """The variables that the node did not keep, and that a retry has not brought again."""
     found_code: FoundCode | None = None

@@ -94,6 +94,12 @@ class RetryChecks:
         """
         batch, record = self._find(config, request)
         assert batch.batch, "BUG: not a batch"
+        if request.changed_env is None:  # For example, the batch has only just ended.
+            raise NodeError(
+                f"the variables of batch {batch.name!r} could not be compared with its last run's",
+                code="MX2005",
+                hint="repeat the command",
+            )
         has_task_directories = bool(record.tasks and record.tasks.folder)
         _check_settings(config, batch.batch, has_task_directories=has_task_directories)
         check_next_pick(config, request, batch)
@@ -137,7 +143,7 @@ class RetryChecks:
         """
         batch, record = self._find(config, request)
         assert record.cursor is not None, "BUG: the batch has not finished"
-        change = CodeChange(record.code, request.found_code, request.changed_env)
+        change = _code_change(record, request)
         wanted = RunRequest(
             command="resume" if request.is_resume else "retry",
             has_new_judge=request.has_new_judge,
@@ -178,7 +184,7 @@ class RetryChecks:
         """Returns the code of a planned run, or raises as `CodeChange.adopted` does."""
         record = self._tasks.record(request.processes[0].name)
         assert record is not None, "BUG: the run was not planned"
-        return CodeChange(record.code, request.found_code, request.changed_env).adopted(
+        return _code_change(record, request).adopted(
             next_run.kept_results,
             record.tasks.vary if record.tasks else {},
             runs_command=next_run.may_run_command,
@@ -211,6 +217,11 @@ class RetryChecks:
         results = StoredResults(self._tasks, name, record.submitted_s)
         choose = chosen_by_other_id if tasks.other_id else chosen_variants
         return choose(batch, tasks, rows, wanted, partial(has_succeeded, results))
+
+
+def _code_change(record: BatchRecord, request: Submit) -> CodeChange:
+    assert request.changed_env is not None, "BUG: the request was not checked"
+    return CodeChange(record.code, request.found_code, request.changed_env)
 
 
 def judge_digest(config: JobRequest) -> str:
