@@ -17,7 +17,7 @@ import openpyxl
 import pytest
 
 from maxwell.client.submission import build_submission
-from maxwell.client.task_lists.reader import read_task_list
+from maxwell.client.task_lists.reader import read_source, read_task_list
 from maxwell.config.tasks import TaskTemplate, check_tasks
 from maxwell.errors import ConfigError
 from maxwell.records.api.node_address import Address
@@ -206,6 +206,34 @@ def test_doubtful_file_that_earlier_releases_read_gets_a_warning(name, content, 
     assert [text.startswith(warning) for text in warnings] == [True]
 
 
+@pytest.mark.parametrize(
+    ("name", "content", "problem"),
+    [
+        ("t.csv", "What is the capital of France?\nName a colour.\n", "looks like a task"),
+        ("t.tsv", "Write a poem about rain\nWrite one about snow\n", "looks like a task"),
+        ("t.csv", "1\n2\n3\n", "looks like a task"),
+        ("t.txt", "id,prompt,answer\n1,Why?,a\n", "looks like a CSV table"),
+        ("t.txt", "prompt\nWhy?\nHow?\n", "looks like a CSV table"),
+        ("t.txt", '["Why?",\n"How?"]', "looks like a JSON array"),
+    ],
+)
+@pytest.mark.parametrize("words", [(), ("{task}",)])
+def test_list_with_the_suffix_of_another_format_is_refused(name, content, problem, words):
+    with pytest.raises(ConfigError, match=problem):
+        read(name, content, *words)
+    # The list of an earlier batch can still be audited.
+    assert read_source(words, {"tasks": name}, lambda _: None, lambda _: None).rows
+
+
+def test_first_line_that_may_be_meant_as_it_is_read_is_accepted():
+    assert len(read("t.csv", "What is your age?\n7\n", "{What is your age?}").rows) == 1
+    assert len(read("t.csv", "Who are you?,Why?\nAnn,No.\n").rows) == 1
+    for content in ("Oslo,Norway\nNew York,US\n", '[{"role": "user"}]\n[{"role": "tool"}]\n'):
+        warnings = []
+        assert len(read("t.txt", content, "{task}", on_warning=warnings.append).rows) == 2
+        assert len(warnings) == 1
+
+
 def test_column_names_may_be_in_any_script():
     content = "编号,问题,clé\n1,2,3"
     tasks = read("t.csv", content, "{问题}", "$MAXWELL_TASK_CL_")
@@ -224,7 +252,7 @@ def test_column_names_may_be_in_any_script():
         (CLEAN, "{ prompt }"),
         (CLEAN, "$MAXWELL_TASK_PROMT"),
         ("id|prompt|expected answer\n1|a|b", "{id}"),
-        ("What is one?\nWhat is two?", "{task}"),
+        ("apple\npear", "{task}"),
         ("प्रश्न\n1", "{प्रश्}"),
     ],
 )

@@ -160,7 +160,9 @@ def _read_columns(
     judge = None if callable(terms.get("judge")) else task_terms.get("judge")
     cells = JsonCells()
     words = [*_words(command), *_words(terms.get("args"))]
-    tasks = read_source(words, task_terms | {"judge": judge}, on_warning, cells.add_row)
+    tasks = read_source(
+        words, task_terms | {"judge": judge}, on_warning, cells.add_row, is_new=True
+    )
     terms |= {"tasks": tasks, "judge_only_files": judge_only_files(task_terms)}
     return row_columns(tasks, cells, terms)
 

@@ -28,6 +28,7 @@ from maxwell.client.task_lists.rows import (
 from maxwell.client.task_lists.tables import (
     SEPARATOR_LINE,
     find_separator,
+    has_usual_name,
     table_rows,
     text_records,
 )
@@ -105,15 +106,25 @@ def read_rows(path: str, reading: Reading) -> Iterator[Row]:
     if kind == "json":
         items = array_items(text.open(), name) if is_array else _lines(text, name)
         return object_rows(((at, read_object(at, item)) for at, item in items), reading)
-    from maxwell.engine.inference.prompt_file_formats import describe_structure
-
-    if structure := describe_structure(text.open().read(_SAMPLE_LENGTH), ""):
-        reading.warn(
-            f"{name} looks like {structure}, but each line is read as one {{{TEXT_COLUMN}}}; "
-            "to read columns, use a .csv, .json or .jsonl file"
-        )
+    _check_lines(text.open().read(_SAMPLE_LENGTH), name, reading)
     rows = (Row(place, [line]) for place, line in _lines(text, name))
     return chain([Row(name, [TEXT_COLUMN])], rows)
+
+
+def _check_lines(sample: str, name: str, reading: Reading) -> None:
+    """Refuses lines that are clearly a table or part of a JSON value, and warns if they may be."""
+    from maxwell.engine.inference.prompt_file_formats import describe_structure
+
+    if not (structure := describe_structure(sample, "")):
+        return
+    problem = f"{name} looks like {structure}, but each line is read as one {{{TEXT_COLUMN}}}"
+    hint = "to read columns, use a .csv, .json or .jsonl file"
+    first = sample.lstrip().partition("\n")[0].rstrip()
+    is_open_json = first.startswith(("[", "{")) and first.endswith(("[", "{", ","))
+    if reading.is_new and (is_open_json or has_usual_name(first)):
+        hint += "; to run these lines as they are, put them in a JSON array of strings"
+        raise ConfigError(problem, code="MX1006", hint=hint)
+    reading.warn(f"{problem}; {hint}")
 
 
 def _read_bytes(path: str) -> bytes:

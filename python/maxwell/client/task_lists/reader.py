@@ -113,12 +113,13 @@ def read_task_list(
     judge = terms.get("judge") or ""
     provided = [*task_template([], terms.get("escalate")).provided]
     vary = with_repeat(read_vary(terms.get("vary"), provided), terms.get("repeat"))
-    reading = _reading(job_text(words, terms, names), judge, [*provided, *vary], on_warning)
+    text = job_text(words, terms, names)
+    reading = _reading(text, judge, [*provided, *vary], on_warning, is_new=is_new)
     tasks = _source_list(terms, reading)
     if not tasks.vary:
         hidden = terms.get("judge_only") or ()
         hidden = [hidden] if isinstance(hidden, str) else hidden
-        tasks = with_item_columns(tasks, job_text(words, terms, names), hidden)
+        tasks = with_item_columns(tasks, text, hidden)
         tasks = _with_ids(tasks, terms)
     original = replace(tasks, variables=names)  # The list before `vary` multiplies its rows.
     tasks = multiplied(original, vary) if vary else original
@@ -139,6 +140,8 @@ def read_source(
     terms: TaskTerms,
     on_warning: Callable[[str], None],
     on_row: Callable[[Sequence[str]], None],
+    *,
+    is_new: bool = False,
 ) -> TaskList:
     """Reads only the rows of `tasks`, for a later `read_task_list`.
 
@@ -147,7 +150,7 @@ def read_source(
     text = job_text(words, terms, _given_variables(terms))
     provided = [*task_template([], terms.get("escalate")).provided]
     provided += read_vary(terms.get("vary"), provided)
-    reading = _reading(text, terms.get("judge") or "", provided, on_warning)
+    reading = _reading(text, terms.get("judge") or "", provided, on_warning, is_new=is_new)
     return _source_list(terms, reading, on_row)
 
 
@@ -273,14 +276,16 @@ def _check_placeholders(
         on_warning(warning)
 
 
-def _reading(text: str, judge: str, provided: list[str], warn: Callable[[str], None]) -> Reading:
+def _reading(
+    text: str, judge: str, provided: list[str], warn: Callable[[str], None], *, is_new: bool
+) -> Reading:
     def is_used_exactly(column: str) -> bool:
         return is_used(column, text) or is_used(column, judge)
 
     def is_used_in_any_case(column: str) -> bool:
         return is_used_exactly(column) or bool(other_spellings(column, text, provided))
 
-    return Reading(is_used_in_any_case, is_used_exactly, warn, provided)
+    return Reading(is_used_in_any_case, is_used_exactly, warn, provided, is_new)
 
 
 def judge_only_files(terms: TaskTerms) -> list[str]:

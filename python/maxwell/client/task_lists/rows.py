@@ -42,12 +42,14 @@ class Reading(msgspec.Struct):
         is_used: whether the job names a column, perhaps in another case.
         is_used_exactly: whether it does so in the same spelling.
         provided: the names that have values without being columns.
+        is_new: False if a batch exists already, whose list must be read as it was then.
     """
 
     is_used: Callable[[str], bool]
     is_used_exactly: Callable[[str], bool]
     warn: Callable[[str], None]
     provided: list[str]
+    is_new: bool
     _optional: set[str] = set()  # The columns that some task has already been allowed to lack.
 
     def allow_missing(self, place: str, columns: Iterable[str]) -> None:

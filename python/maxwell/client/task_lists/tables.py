@@ -37,6 +37,8 @@ _QUOTE_HINT: Final = (
 _SAMPLE_DIVISOR: Final = 100
 _SAMPLE_RECORDS: Final = BATCH_COUNT_MAX // _SAMPLE_DIVISOR // 2
 _TITLE_ROWS_MAX: Final = 5
+_TASK: Final = re.compile(r".*[.?!\u3002\uff01\uff1f]|\S+( \S+){3,}|\d[\d./-]*")
+"""A sentence, four or more words, or a number, none of which is likely to name a lone column."""
 _USUAL_NAMES: Final = frozenset({
     "id", "task_id", "instance_id", "task", "prompt", "question", "problem_statement", "answer",
 })  # fmt: skip
@@ -44,6 +46,12 @@ _USUAL_NAMES: Final = frozenset({
 
 def find_separator(header: str, default: str) -> str:
     return max((default, "\t", ";", ","), key=_QUOTED.sub("", header).count)
+
+
+def has_usual_name(line: str) -> bool:
+    """Returns whether a line has a cell that commonly names a column of tasks."""
+    cells = line.split(find_separator(line, ","))
+    return not _USUAL_NAMES.isdisjoint(cell.strip(' "').lower() for cell in cells)
 
 
 def table_rows(records: Iterator[Row], reading: Reading) -> Iterator[Row]:
@@ -58,6 +66,13 @@ def table_rows(records: Iterator[Row], reading: Reading) -> Iterator[Row]:
     named = [index for index, name in enumerate(names) if name]
     top = list(islice(records, _TITLE_ROWS_MAX))
     _check_title(header, top, reading)
+    is_lone_task = len(columns) == 1 and _TASK.fullmatch(columns[0])
+    if is_lone_task and reading.is_new and not reading.is_used(columns[0]):
+        raise task_error(
+            header.place,
+            f"{columns[0][:80]!r} looks like a task, but would name the column and not run",
+            "add a header such as `task`; a list without a header needs the suffix .txt",
+        )
     yield Row(header.place, _number_duplicates(header.place, columns, reading))
     for place, cells in chain(top, records):
         width = named[-1] + 1
