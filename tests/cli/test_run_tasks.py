@@ -150,7 +150,7 @@ def test_options_that_do_not_apply_are_rejected_by_name(work, flag):
 def test_name_defaults_to_the_only_batch_or_job_of_a_run(work):
     maxwell(*RUN, "--out=batch", "--tasks-max=1", "--", "test", "-e", "ready", cwd=work)
     (work / "ready").touch()
-    assert "2 solved" in maxwell("resume", "--run=batch", cwd=work).err
+    assert "2 succeeded" in maxwell("resume", "--run=batch", cwd=work).err
     assert maxwell("retry", "--run=batch", cwd=work).code == 0
     assert maxwell("why", "--run=batch", cwd=work).out.startswith(b"quiz")
     maxwell("run", "--out=job", "--", "true", cwd=work)

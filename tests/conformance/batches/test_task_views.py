@@ -55,7 +55,7 @@ def test_total_is_explained_and_calls_span_a_retry(deployment, provider, tmp_pat
         why = home.request("why", "paid").splitlines()
         assert "spent 0.04 USD of 0.05 USD" in why
         assert why[1].startswith("unsolved: 1 × exit code 1")
-        assert any(line.startswith("per solved task: 0.04 USD and ") for line in why)
+        assert any(line.startswith("per success: 0.04 USD and ") for line in why)
         job_why = " ".join(home.request("why", "paid-1", "-v").split())
         assert ("and cost 0.02 USD" in job_why, "of 0.05 USD" in job_why) == (True, False)
         assert "run `maxwell resume paid --total-spend-max 0.11USD --node " in why[-1]

@@ -19,6 +19,7 @@ from maxwell.batch.runs.reading import read_run
 from maxwell.batch.runs.saved_run import SavedRun
 from maxwell.batch.runs.work import describe_idle, next_submission
 from maxwell.batch.views.pick_text import pick_clause
+from maxwell.batch.views.scores import is_unjudged, solved_text
 from maxwell.batch.views.task_table import TaskTable
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.records.api.batch_progress import progress_of
@@ -145,10 +146,12 @@ class BatchResult:
 
     def __repr__(self) -> str:
         score = self.score
-        if pick := pick_clause(progress_of(self.status)):
+        progress = progress_of(self.status)
+        solved = solved_text(score.solved, is_unjudged=is_unjudged(progress))
+        if pick := pick_clause(progress):
             pick += ", "
         return (
-            f"<BatchResult {self.name!r}: {score.solved:,} solved, {score.unsolved:,} unsolved, "
+            f"<BatchResult {self.name!r}: {solved}, {score.unsolved:,} unsolved, "
             f"{score.unscored:,} unscored, {format_cost(self.cost_microusd)}, "
             f"{pick}in {str(self.path)!r}>"
         )

@@ -19,7 +19,7 @@ from maxwell.batch.runs.advice import completed_advice
 from maxwell.batch.runs.exported_tasks import all_tasks, exported_tasks
 from maxwell.batch.views.failures import failure_lines
 from maxwell.batch.views.pick_text import table_size_text
-from maxwell.batch.views.scores import judge_error_text, loss_text, score_text
+from maxwell.batch.views.scores import is_unjudged, judge_error_text, loss_text, score_text
 from maxwell.batch.views.threshold import threshold_text
 from maxwell.config.variants import has_repetitions
 from maxwell.errors import ConfigError
@@ -226,6 +226,8 @@ def _score_notices(batch: ProcessReader, status: Process) -> Iterator[str]:
         )
     elif status.outcome != "finished" or status.paused_by_user:
         yield f"the batch stopped early: {status.reason or status.outcome}"
+    if is_unjudged(progress):
+        yield "no judge has checked the answers, so solved means that the command exited with 0"
     if progress.outside_pilot:
         rows = f"{progress.count - progress.outside_pilot:,} of {progress.count:,} runs"
         yield f"this is a pilot of {rows}; the others are not listed"

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from maxwell.batch.views.estimates import payable_tasks, seconds_per_task
 from maxwell.batch.views.pick_text import pick_clause
-from maxwell.batch.views.scores import run_counts
+from maxwell.batch.views.scores import is_unjudged, run_counts
 from maxwell.batch.views.shares import confirmed_energy_uj, share_lines
 from maxwell.config.batches import member_name
 from maxwell.records.api.batch_progress import progress_of
@@ -92,7 +92,7 @@ def _cost_of_success(batch: Process) -> str:
         text += " and without unconfirmed calls"
     if uncounted_text(batch.models):
         text = f"at least {text}"
-    return f"per solved task: {text}"
+    return f"per {'success' if is_unjudged(progress_of(batch)) else 'solved task'}: {text}"
 
 
 def avoided_lines(progress: BatchProgress) -> list[str]:

@@ -34,9 +34,20 @@ def score_text(progress: BatchProgress) -> str:
     """Gives the counts of the runs, and what qualifies them."""
     counts = run_counts(progress)
     parts = [f"{count:,} {key}" for key, count in counts.items() if count or key in _SCORES]
+    parts[0] = solved_text(progress.succeeded, is_unjudged=is_unjudged(progress))
     if progress.scores is None and progress.failed:  # An estimate must not pass for a score.
         parts[1:3] = [f"{counts['unsolved'] + counts['unscored']:,} unsolved or unscored"]
     return "; ".join([", ".join(parts), *score_notes(progress)])
+
+
+def is_unjudged(progress: BatchProgress) -> bool:
+    """Returns whether a batch has a task list and no judge, which not every release recorded."""
+    return progress.has_exact_values and not progress.has_judge
+
+
+def solved_text(count: int, *, is_unjudged: bool) -> str:
+    """An exit code of 0 must not pass for a right answer."""
+    return f"{count:,} succeeded (not judged)" if is_unjudged and count else f"{count:,} solved"
 
 
 def score_notes(progress: BatchProgress) -> list[str]:

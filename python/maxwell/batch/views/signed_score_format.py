@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.batch.views.code_format import code_rows
 from maxwell.batch.views.pick_summary import CAN_BE_WRONG, choice_row, rival_lines
+from maxwell.batch.views.scores import solved_text
 from maxwell.records.function_command import function_of
 from maxwell.units import format_cost, format_count, format_energy
 from maxwell.util.printable_text import escaped
@@ -24,10 +25,10 @@ _DIGEST_NOTE: Final = "(of the rows; to compare them with a file, pass --tasks)"
 def score_rows(score: SignedScore) -> Iterator[tuple[str, str]]:
     """Yields labelled lines, in which the run's own text is escaped."""
     total = score.total
-    yield "score", f"{escaped(score.name)}: {_score_text(total)}"
+    yield "score", f"{escaped(score.name)}: {_score_text(total, score)}"
     labels = [_label(variant) for variant in score.variants]
     for label, variant in zip(labels, score.variants, strict=True):
-        yield "", f"{label}: {_score_text(variant)}; {_cost_text(variant)}"
+        yield "", f"{label}: {_score_text(variant, score)}; {_cost_text(variant)}"
     if total.outside_pilot:
         yield "pilot", _pilot_text(score)
     if score.is_partial:
@@ -86,9 +87,10 @@ def _pilot_text(score: SignedScore) -> str:
     )
 
 
-def _score_text(tally: Tally) -> str:
+def _score_text(tally: Tally, score: SignedScore) -> str:
+    solved = solved_text(tally.solved, is_unjudged=bool(score.code and not score.code.judges))
     unscored = tally.unscored_in_pilot
-    text = f"{tally.solved:,} solved, {tally.unsolved:,} unsolved, {unscored:,} unscored"
+    text = f"{solved}, {tally.unsolved:,} unsolved, {unscored:,} unscored"
     if tally.skipped:
         text += f", {tally.skipped:,} skipped"
     if tally.extra_tries:
