@@ -60,7 +60,7 @@ curl -sSf "${!url}/completions" -H "Authorization: Bearer ${!key}" --json '{
 }' | sed -nE 's/.*"text": ?"(([^"\\]|\\.)*)".*/\1\n/p' || exit 75
 """
 """Prints the answer of the model in its argument. An error leaves the task unscored."""
-JUDGE: Final = "grep -qiwF -e {answers}"
+JUDGE: Final = 'grep -qiwF -e "$MAXWELL_TASK_ANSWERS"'
 MODEL_SETTINGS: Final = """\
 TEMPLATE "{{ .Prompt }}"
 PARAMETER num_thread 1

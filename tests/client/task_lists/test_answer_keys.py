@@ -4,6 +4,7 @@ import shlex
 
 import pytest
 
+from maxwell.batch.functions.preparation import prepare
 from maxwell.client.task_lists.answer_keys import with_hidden_keys
 from maxwell.errors import ConfigError
 from maxwell.records.api.models import Submission
@@ -80,3 +81,54 @@ def test_column_that_the_judge_names_and_the_agent_reads_needs_a_choice(hidden):
 def test_column_that_cannot_be_revealed_is_refused(hidden, keys, message):
     with pytest.raises(ConfigError, match=message):
         hidden("agent {prompt}", "check", **keys)
+
+
+def judge_by_script(directory, text, judge="python check.py", **keys):
+    """Submits a table to a judge whose script reads all of its columns."""
+    names, *rows = (line.split(",") for line in text.split())
+    (directory / "check.py").write_text("\n".join(f"MAXWELL_TASK_{n.upper()}" for n in names))
+    process = {"command": ["agent", "{q}"], "judge": judge}
+    tasks = TaskList(names, rows)
+    with_hidden_keys(Submission(process=process, tasks=tasks, folder=str(directory), **keys))
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "q,answer a,1 b,",
+        "q,answer a,1 b, c,",
+        "q,capital a,Oslo b,",
+        "q,answer,notes a,1, b,,hard",
+        "q,answer,tolerance a,1,0 b,,0",
+    ],
+)
+def test_empty_key_of_a_judges_script_is_refused(tmp_path, text):
+    with pytest.raises(ConfigError, match="task 2 has no value"):
+        judge_by_script(tmp_path, text)
+    judge_by_script(tmp_path, text, is_retry=True)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "q,notes a,hard b,",
+        "q,answer,tolerance a,1,0.1 b,2,",
+        "q,answer,pattern a,1, b,,x+",
+        "q,forbidden a,sorry b, c,",
+    ],
+)
+def test_optional_column_of_a_judges_script_may_be_empty(tmp_path, text):
+    judge_by_script(tmp_path, text)
+
+
+def test_key_may_be_empty_if_the_judges_command_has_its_variable(tmp_path):
+    judge_by_script(tmp_path, "q,answer a,1 b,", 'python check.py "$MAXWELL_TASK_ANSWER"')
+
+
+@pytest.mark.parametrize("key", ["answer", "expected"])
+def test_empty_key_of_a_judge_function_is_refused(tmp_path, key):
+    (path := tmp_path / "t.csv").write_text(f"q,{key},solution\na,1,\nb,,\n")
+    terms = {"tasks": path, "judge": lambda row, answer: row[key] in answer}
+    with pytest.raises(ConfigError, match=f"task 2 has no value for '{key}'"):
+        prepare(["echo", "{q}"], terms, pytest.fail)
+    prepare(["echo", "{q}"], terms | {"judge": lambda row, text: row["q"] in text}, pytest.fail)

@@ -120,6 +120,24 @@ def test_empty_value_is_accepted_through_its_variable_or_beside_a_key(submit):
     submit("agent {id}", prompt="", judge="check {prompt} {answer}")
 
 
+def test_key_of_several_lines_is_refused_as_a_pattern_of_grep(submit):
+    with pytest.raises(ConfigError, match="task 2 has several lines in 'answer'"):
+        submit("agent {prompt}", answer="3\n5", judge="grep -qxF -- {answer}")
+
+
+@pytest.mark.parametrize(
+    "judge",
+    [
+        'test "$(cat)" = {answer}',
+        'grep -qxF -- "$MAXWELL_TASK_ANSWER"',
+        'grep -qxF -- "$(echo {answer} | tail -n 1)"',
+        'test "$(grep -v DEBUG)" = {answer}',
+    ],
+)
+def test_key_of_several_lines_suits_other_judges(submit, judge):
+    submit("agent {prompt}", answer="3\n5", judge=judge)
+
+
 def test_list_with_a_null_matches_the_batch_of_an_earlier_release():
     stored, given = (TaskList(["id", "hint"], [["a", hint]]) for hint in ("null", ""))
     assert added_rows("b", stored, given, is_exact=False) == []

@@ -31,6 +31,7 @@ from maxwell.client.task_lists.answer_keys import (
 )
 from maxwell.client.task_lists.placeholders import is_named
 from maxwell.client.task_lists.reader import judge_only_files, read_source
+from maxwell.client.task_lists.task_values import check_keys
 from maxwell.config import process_name
 from maxwell.config.job_rules import is_enabled
 from maxwell.config.tasks import variable_name
@@ -88,6 +89,7 @@ def prepare(
         package, judge_terms = prepare_judge(judge, terms, job, columns)
         if keys := _judge_keys(judge, package, command, reached, terms):
             terms["judge_only"] = [*_listed(terms, "judge_only"), *keys]
+        _check_keys(judge, package, terms)
         packages.append(package)
         terms |= judge_terms
         if is_confined:  # The new run then counts as hidden from its jobs.
@@ -201,6 +203,17 @@ def _judge_keys(
     decided = {*map(variable_name, (*used, *_named(terms, "reveal")))}
     read = reached_columns(judge, package, names) if used else ()
     return [name for name in read if variable_name(name) not in decided]
+
+
+def _check_keys(judge: object, package: Package, terms: Mapping[str, Any]) -> None:
+    """Refuses a task without a value in the keys that a judge function reads."""
+    if (tasks := terms.get("tasks")) is None:
+        return
+    hidden = {*map(variable_name, _named(terms, "judge_only"))}
+    hidden |= {*map(variable_name, filter(is_answer_key, tasks.columns))}
+    hidden -= {*map(variable_name, _named(terms, "reveal"))}
+    keys = [name for name in tasks.columns if variable_name(name) in hidden]
+    check_keys(tasks, reached_columns(judge, package, keys))
 
 
 def _listed(terms: Mapping[str, Any], option: str) -> Sequence[str]:

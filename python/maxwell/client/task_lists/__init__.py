@@ -7,8 +7,8 @@
 values. `placeholders` checks how the job uses the columns, and
 `judge_columns` how its judge does. `multiplication` applies `--vary`.
 
-An empty answer key is refused only where the judge takes it as a placeholder, so its variable can
-be empty. A workbook's sheet may have 131,072 XML tags in a row or string, and 524,288 outside them.
+An answer key may be empty, or have several lines for grep, if the judge's command names its
+variable. A sheet may have 131,072 XML tags in a row or string, and 524,288 outside them.
 An HTTP client multiplies the rows itself, in nested loops with the last varied name innermost, and
 the repetitions inside that.
 """

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from maxwell.client.task_lists.placeholders import is_named
 from maxwell.client.task_lists.rows import task_error
+from maxwell.client.task_lists.task_values import check_keys
 from maxwell.config.tasks import ID_COLUMN, OTHER_ID_COLUMNS, variable_name
 from maxwell.config.variants import REPETITION
 from maxwell.errors import ConfigError, choices_hint
@@ -49,7 +50,8 @@ def with_hidden_keys(body: Submission) -> Submission:
     The client calls this so that the run's history lists them. The node does too, for any client.
 
     Raises:
-        ConfigError: MX1006 if `reveal` names no column, MX1009 if it is unclear who gets one.
+        ConfigError: MX1006 if `reveal` names no column or a task lacks its key, MX1009 if it is
+            unclear who gets a column.
     """
     if body.tasks is None or body.process is None or body.is_retry:
         return body
@@ -60,7 +62,16 @@ def with_hidden_keys(body: Submission) -> Submission:
     if not job.judge:
         return body
     _check_revealed(job, body.tasks.columns)
-    if not (keys := _keys(job, body.tasks, Path(body.folder))):
+    base = Path(body.folder)
+    judge_code = _code(["sh", "-c", job.judge], job, base) if not function_of(job.judge) else ""
+    keys = _keys(job, body.tasks, base, judge_code)
+    hidden = {*map(variable_name, (*job.judge_only, *keys))}
+    columns = [name for name in body.tasks.columns if variable_name(name) in hidden]
+    read = [name for name in columns if reads_column(judge_code, name)]
+    if any(is_named(name, job.judge) for name in columns):  # `check_values` covers those keys.
+        read = [name for name in read if is_answer_key(name) and not is_named(name, job.judge)]
+    check_keys(body.tasks, read)
+    if not keys:
         return body
     return replace(body, process={**body.process, "judge_only": [*job.judge_only, *keys]})
 
@@ -74,12 +85,11 @@ def _check_revealed(job: _Job, columns: Sequence[str]) -> None:
             raise ConfigError(f"reveal: {column!r} is also judge-only", code="MX1009")
 
 
-def _keys(job: _Job, tasks: TaskList, base: Path) -> list[str]:
+def _keys(job: _Job, tasks: TaskList, base: Path, judge_code: str) -> list[str]:
     """Returns the columns to hide: those named like answers, and those that only the judge uses."""
     names = job.env.keys() if tasks.variables is None else job.env.keys() & tasks.variables
     job_text = "\0".join([*job.command, job.image, job.folder, *(str(job.env[n]) for n in names)])
     job_code = _code(job.command, job, base)
-    judge_code = _code(["sh", "-c", job.judge], job, base) if not function_of(job.judge) else ""
     columns = own_columns(tasks.columns, tasks.vary)
     # A job that shows the use of no column may read any, as an installed program can.
     shows_use = any(is_named(name, job_text) or reads_column(job_code, name) for name in columns)
