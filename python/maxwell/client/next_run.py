@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     import os
     from collections.abc import Callable, Mapping, Sequence
 
-    from maxwell.records.api.models import Process, Submission
+    from maxwell.records.api.models import BatchProgress, Process, Submission
     from maxwell.records.api.node_address import Address
     from maxwell.records.task_results import Command
 
@@ -152,10 +152,10 @@ class NextRunRequest:
         process = work.process or {}
         tasks = None
         if self._tasks is not None:
-            tasks = _read_tasks(process, batch.task_folder, self._tasks, on_warning, batch.vary)
+            tasks = _read_tasks(process, batch, self._tasks, on_warning, batch.vary)
             process = _with_hidden_list(process, self._tasks)
         elif self._judge and batch.columns:  # An empty list suffices to check the judge.
-            _read_tasks(process, batch.task_folder, TaskList(list(batch.columns)), on_warning)
+            _read_tasks(process, batch, TaskList(list(batch.columns)), on_warning)
         if self._is_resume and batch.tasks_max is not None and (notice := self._pilot_notice()):
             always_warn(on_warning, [notice])
         return replace(
@@ -191,7 +191,7 @@ def _respelled_variables(
 
 def _read_tasks(
     job: Mapping[str, Any],
-    task_folder: str,
+    batch: BatchProgress,
     source: _Tasks,
     on_warning: Callable[[str], None],
     layout: Mapping[str, list[str]] | None = None,
@@ -200,7 +200,7 @@ def _read_tasks(
     from maxwell.client.task_lists.reader import TaskTerms, read_task_list
 
     # As `cwd`, the directory would get a warning about the batch's own files.
-    words = [*job.get("command", ()), *job.get("args", ()), task_folder]
+    words = [*job.get("command", ()), *job.get("args", ()), batch.task_folder]
     vary, repeat = without_repeat(layout or {})
     terms = TaskTerms(
         tasks=source,
@@ -211,7 +211,7 @@ def _read_tasks(
         judge=job.get("judge"),
         escalate=job.get("escalate"),
     )
-    return read_task_list(words, terms, on_warning, is_new=False)
+    return read_task_list(words, terms, on_warning, is_new=False, is_exact=batch.has_exact_values)
 
 
 def _with_hidden_list(job: dict[str, object], source: _Tasks) -> dict[str, object]:

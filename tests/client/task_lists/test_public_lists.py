@@ -44,7 +44,7 @@ def test_placeholder_that_a_list_cannot_fill_is_refused(name, content, words, ex
 
 def test_last_row_that_may_be_a_summary_gets_a_warning():
     warnings = []
-    read("t.csv", "q,answer\nx,5\ny,2\nTotal,7\n", "echo", "{q}", on_warning=warnings.append)
+    read("t.csv", "q,answer\nx,5\ny,2\nTotal,9\n", "echo", "{q}", on_warning=warnings.append)
     (warning,) = warnings
     assert "'Total', runs as" in warning
 

@@ -195,7 +195,7 @@ def test_irregular_column_is_an_error_only_if_the_job_names_it(name, content, ex
 @pytest.mark.parametrize(
     ("name", "content", "warning"),
     [
-        ("t.tsv", 'a\tb\n\n1\t"x\n2\ty\n3\t12"\n', "t.tsv:3: quotes join 3 lines"),
+        ("t.tsv", 'b\n\n"x\ny\n12"\n', "t.tsv:3: quotes join 3 lines"),
         ("t.csv", "a,b\n1,x\nTotal,\n", "task 2 has no value"),
         ("t.json", '{"b": [{"a": 1}, {"a": 2}]}', "the list has one task"),
     ],
@@ -215,6 +215,8 @@ def test_doubtful_file_that_earlier_releases_read_gets_a_warning(name, content, 
         ("t.txt", "id,prompt,answer\n1,Why?,a\n", "looks like a CSV table"),
         ("t.txt", "prompt\nWhy?\nHow?\n", "looks like a CSV table"),
         ("t.txt", '["Why?",\n"How?"]', "looks like a JSON array"),
+        ("t.txt", '["Why?", "How?"]\n', "looks like a JSON array"),
+        ("t.txt", '[{"q": "Why?"}, {"q": "How?"}]', "looks like a JSON array"),
     ],
 )
 @pytest.mark.parametrize("words", [(), ("{task}",)])
@@ -223,6 +225,24 @@ def test_list_with_the_suffix_of_another_format_is_refused(name, content, proble
         read(name, content, *words)
     # The list of an earlier batch can still be audited.
     assert read_source(words, {"tasks": name}, lambda _: None, lambda _: None).rows
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "problem"),
+    [
+        ("t.tsv", 'q\tb\n1\t"x\n2\ty\n3\t12"\n', "t.tsv:2: quotes join 3 lines"),
+        ("t.csv", "q,answer\nx,0.1\ny,0.2\nTotal,0.3\n", "'Total', is the sum"),
+    ],
+)
+def test_table_whose_rows_are_not_its_tasks_is_refused(name, content, problem):
+    with pytest.raises(ConfigError, match=problem):
+        read(name, content, "{q}")
+    assert read_source(["{q}"], {"tasks": name}, lambda _: None, lambda _: None).rows
+
+
+def test_one_task_may_resemble_an_array():
+    assert read("t.txt", '["Hamlet"] is by whom?', "{task}").rows == [['["Hamlet"] is by whom?']]
+    assert read("t.json", json.dumps(['["a", "b"]']), "{task}").rows == [['["a", "b"]']]
 
 
 def test_first_line_that_may_be_meant_as_it_is_read_is_accepted():
@@ -297,6 +317,31 @@ def test_workbook_cells_become_text():
         read("t.xlsx", workbook(rows, rows), "{v}")
     with pytest.raises(ConfigError, match="the formula in A2 has no saved result"):
         read("t.xlsx", workbook([["v"], ["=1+1"]]))
+
+
+@pytest.mark.parametrize(
+    ("number", "number_format", "shown"),
+    [
+        (0.5, "0%", "50%"),
+        (0.125, "0%", "13%"),
+        (-0.07, "0.00%", "-7.00%"),
+        (0, "0%", "0%"),
+        (123, "00000", "00123"),
+        (1234567, "00000", "1234567"),
+        (1234, r"000\-00\-0000", "000-00-1234"),
+        (50, '0"%"', "50%"),
+        (0.125, "0.00", "0.125"),
+    ],
+)
+def test_percentages_and_leading_zeros_are_read_as_shown(number, number_format, shown):
+    book = openpyxl.Workbook()
+    book.active["A1"], book.active["A2"] = "v", number
+    book.active["A2"].number_format = number_format
+    book.save("t.xlsx")
+    terms = {"tasks": "t.xlsx"}
+    assert read_task_list(["{v}"], terms, pytest.fail).rows == [[shown]]
+    earlier = read_task_list(["{v}"], terms, lambda _: None, is_new=False, is_exact=False)
+    assert earlier.rows == [[str(number)]]
 
 
 def raw_workbook(*cells, calculation='fullCalcOnLoad="1"', text=""):

@@ -95,6 +95,25 @@ def test_unused_name_gets_a_warning_unless_it_only_repeats():
     assert "MAXWELL_TASK_M" in warning
 
 
+@pytest.mark.parametrize("option", [{"vary": {"model": ["a", "b"]}}, {"escalate": "model=a,b"}])
+def test_name_that_the_jobs_own_script_never_reads_is_refused(option, tmp_path, monkeypatch):
+    def run(code, command="python agent.py {prompt}", **terms):
+        (tmp_path / "helper.py").write_text(code)
+        return read(command=command, **{"vary": None} | option | terms)
+
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "agent.py").write_text("import helper")
+    with pytest.raises(ConfigError, match=r"has no \{model\}"):
+        run('model = "a"; os.environ["MAXWELL_TASK_PROMPT"]')
+    run('os.environ["MAXWELL_TASK_MODEL"]')
+    run('os.environ["MAXWELL_TASK_" + name]')
+    run("", env={"MODEL": "{model}"})
+    run("", cwd=f"{tmp_path}/{{model}}")
+    run('subprocess.run(["python", "inner.py"])')
+    run("", "installed-agent {prompt}")
+    run('os.environ["MAXWELL_TASK_MODEL"]', "true", judge="python agent.py")
+
+
 def test_list_keeps_its_own_repetition_column():
     tasks, _ = read({"n": [1, 2]}, "agent {n}", tasks=[{"repetition": 7}])
     assert accepted(tasks).columns == ["repetition", "n"]

@@ -44,7 +44,8 @@ def check_task_list(
     if score.rows_per_task < 1 or score.total.tasks % score.rows_per_task:
         raise _differs("the batch does not have a row for each task and variant")
     count = score.total.tasks // score.rows_per_task
-    expected = _read(path, score, [*_filled_columns(score, tasks()), *withheld.columns])
+    columns = [*_filled_columns(score, tasks()), *withheld.columns]
+    expected = _read(path, score, columns, is_exact=is_exact)
     if count != len(expected.rows):
         listed = format_count(len(expected.rows), "task")
         raise _differs(f"{path} has {listed}, but the batch has {count:,}")
@@ -95,7 +96,7 @@ def _filled_columns(score: SignedScore, tasks: Iterable[Task]) -> list[str]:
     return columns or []
 
 
-def _read(path: Path, score: SignedScore, columns: list[str]) -> TaskList:
+def _read(path: Path, score: SignedScore, columns: list[str], *, is_exact: bool) -> TaskList:
     """Reads the list as the batch did, whose placeholders can decide whether it has a header.
 
     They may have been in the job's variables or directory, which the score lacks. So if the
@@ -107,7 +108,9 @@ def _read(path: Path, score: SignedScore, columns: list[str]) -> TaskList:
     if columns and not any(is_used(column, text) for column in columns):
         words.append(f"{{{columns[0]}}}")
     terms = TaskTerms(tasks=path, judge=judge)
-    return read_source(words, terms, on_warning=lambda _: None, on_row=lambda _: None)
+    return read_source(
+        words, terms, on_warning=lambda _: None, on_row=lambda _: None, is_exact=is_exact
+    )
 
 
 def _differs(message: str) -> BadReceipt:

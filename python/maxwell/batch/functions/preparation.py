@@ -210,7 +210,7 @@ def _check_keys(judge: object, package: Package, terms: Mapping[str, Any]) -> No
     if (tasks := terms.get("tasks")) is None:
         return
     hidden = {*map(variable_name, _named(terms, "judge_only"))}
-    hidden |= {*map(variable_name, filter(is_answer_key, tasks.columns))}
+    hidden |= {variable_name(name) for name in tasks.columns if is_answer_key(name)}
     hidden -= {*map(variable_name, _named(terms, "reveal"))}
     keys = [name for name in tasks.columns if variable_name(name) in hidden]
     check_keys(tasks, reached_columns(judge, package, keys))

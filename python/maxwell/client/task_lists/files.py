@@ -115,13 +115,15 @@ def _check_lines(sample: str, name: str, reading: Reading) -> None:
     """Refuses lines that are clearly a table or part of a JSON value, and warns if they may be."""
     from maxwell.engine.inference.prompt_file_formats import describe_structure
 
-    if not (structure := describe_structure(sample, "")):
+    first, _, rest = (part.strip() for part in sample.lstrip().partition("\n"))
+    may_be_closed = first.endswith("]") or len(sample) == _SAMPLE_LENGTH
+    is_one_array = not rest and may_be_closed and re.match(r'\[\s*[{"]', first)
+    if not (structure := "a JSON array" if is_one_array else describe_structure(sample, "")):
         return
     problem = f"{name} looks like {structure}, but each line is read as one {{{TEXT_COLUMN}}}"
     hint = "to read columns, use a .csv, .json or .jsonl file"
-    first = sample.lstrip().partition("\n")[0].rstrip()
     is_open_json = first.startswith(("[", "{")) and first.endswith(("[", "{", ","))
-    if reading.is_new and (is_open_json or has_usual_name(first)):
+    if reading.is_new and (is_one_array or is_open_json or has_usual_name(first)):
         hint += "; to run these lines as they are, put them in a JSON array of strings"
         raise ConfigError(problem, code="MX1006", hint=hint)
     reading.warn(f"{problem}; {hint}")

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterable, Mapping
 from itertools import islice
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
 from msgspec.structs import replace
 
-from maxwell.client.task_lists.placeholders import is_used
+from maxwell.client.task_lists.placeholders import is_named, is_used
+from maxwell.client.task_lists.rows import task_error
 from maxwell.config.batches import BATCH_COUNT_MAX
+from maxwell.config.escalation import parse_escalation
 from maxwell.config.task_rows import EncodedRows
 from maxwell.config.tasks import LIST_BYTES_MAX, check_columns, variable_name
 from maxwell.config.variants import (
@@ -23,15 +27,23 @@ from maxwell.config.variants import (
     varied_names,
     vary_error,
 )
+from maxwell.records.function_command import function_of
+from maxwell.runtimes.command.column_variables import reads_column
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from maxwell.client.task_lists.reader import TaskTerms
     from maxwell.config.variants import Vary
     from maxwell.records.task_results import TaskList
 
 _NAME: Final = re.compile(r"[A-Za-z_][\w.-]*")
 _NOT_TEXT: Final = re.compile(r"[\0\ud800-\udfff]")
+_OTHER_USE: Final = re.compile(
+    r"\{attempt\}|MAXWELL_(?!TASK_\w)|MAXWELL_TASK_ATTEMPT"
+    r"|subprocess|child_process|os\.(system|exec|popen)|importlib|runpy|expandvars|envsubst"
+)
+"""Shows that a job may tell its variants apart without their name, or in code that is not found."""
 _SIZE_HINT: Final = "vary fewer values, repeat less often, or split the list into batches"
 
 
@@ -98,6 +110,44 @@ def _new_columns(columns: Sequence[str], vary: Vary) -> list[str]:
         problem = f"repetitions need the column {REPETITION!r}, which the list already has"
         raise vary_error(problem, "rename that column")
     return names
+
+
+def check_names_are_read(words: Sequence[str], terms: TaskTerms, vary: Vary, text: str) -> None:
+    """Refuses a varied or escalated name that neither a job's `text` nor its own scripts mention.
+
+    A command without such a script passes, because an installed program may read any variable.
+    """
+    options = {name: ("vary", vary[name]) for name in varied_names(vary)}
+    if escalate := terms.get("escalate"):
+        name, values = parse_escalation(escalate)
+        options[name] = ("escalate", values)
+    changing = [name for name, (_, values) in options.items() if len({*values}) > 1]
+    unnamed = [name for name in changing if not is_named(name, text)]
+    if not unnamed or terms.get("image"):
+        return
+    from maxwell.runtimes.command.named_code import named_code
+    from maxwell.runtimes.command.python_modules import read_text
+
+    env = {**os.environ, **{name: str(value) for name, value in (terms.get("env") or {}).items()}}
+    folders = {Path.cwd(), Path.cwd() / (terms.get("cwd") or "")}
+    scripts = [path for folder in folders for path in named_code(words, folder, env)]
+    judge = ["sh", "-c", terms.get("judge") or ""]
+    judge_scripts = [path for folder in folders for path in named_code(judge, folder, env)]
+    texts = [*map(read_text, {*scripts, *judge_scripts})]
+    code = "\0".join([text, *texts])
+    is_compiled = any("\0" in one for one in texts)
+    has_function = function_of(words) or function_of(judge[-1])
+    if not scripts or is_compiled or has_function or _OTHER_USE.search(code):
+        return
+    for name in unnamed:
+        if not reads_column(code, name):
+            raise task_error(
+                options[name][0],
+                f"the job has no {{{name}}}, and {scripts[0].name} does not read "
+                f"{variable_name(name)}, so all values would do the same work",
+                f"pass {{{name}}} to the script; if a library reads the variable, or the work is "
+                f"meant to repeat, add --env 'VARIANT={{{name}}}'",
+            )
 
 
 def unused_warnings(vary: Vary, text: str) -> Iterator[str]:

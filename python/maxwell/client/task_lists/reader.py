@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import math
 import os
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from copy import copy
-from itertools import chain
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Final, TypedDict, cast
 
 from msgspec.structs import replace
@@ -15,7 +17,12 @@ from msgspec.structs import replace
 from maxwell.client.task_lists.data_frames import frame_rows, is_frame
 from maxwell.client.task_lists.files import file_name, read_rows
 from maxwell.client.task_lists.json_items import with_item_columns
-from maxwell.client.task_lists.multiplication import multiplied, read_vary, unused_warnings
+from maxwell.client.task_lists.multiplication import (
+    check_names_are_read,
+    multiplied,
+    read_vary,
+    unused_warnings,
+)
 from maxwell.client.task_lists.placeholders import (
     check_names,
     header_warnings,
@@ -86,6 +93,7 @@ def read_task_list(
     variables: Iterable[str] | None = None,
     *,
     is_new: bool = True,
+    is_exact: bool = True,
 ) -> TaskList:
     """Reads the `tasks` of a job, and checks its placeholders against them.
 
@@ -99,6 +107,7 @@ def read_task_list(
             whose values do not come from this process's environment.
         is_new: False for a further list of a batch. That may omit a column that Maxwell has added,
             and the node checks it against the batch's.
+        is_exact: that batch's `has_exact_values`.
 
     Raises:
         ConfigError: MX1002 if the file is unreadable, MX1006 if the list is invalid or too large,
@@ -115,7 +124,7 @@ def read_task_list(
     vary = with_repeat(read_vary(terms.get("vary"), provided), terms.get("repeat"))
     text = job_text(words, terms, names)
     reading = _reading(text, judge, [*provided, *vary], on_warning, is_new=is_new)
-    tasks = _source_list(terms, reading)
+    tasks = _source_list(terms, replace(reading, is_exact=is_exact))
     if not tasks.vary:
         hidden = terms.get("judge_only") or ()
         hidden = [hidden] if isinstance(hidden, str) else hidden
@@ -129,6 +138,8 @@ def read_task_list(
     _check_images(terms, tasks)
     if isinstance(source, str | os.PathLike) or is_frame(source):
         _warn_about_values(original, reading)
+    if is_new:
+        check_names_are_read(words, terms, vary, f"{text}\0{judge}")
     _check_job(words, terms, tasks, on_warning)
     if is_new:
         _check_placeholders(words, terms, tasks, on_warning)
@@ -142,6 +153,7 @@ def read_source(
     on_row: Callable[[Sequence[str]], None],
     *,
     is_new: bool = False,
+    is_exact: bool = True,
 ) -> TaskList:
     """Reads only the rows of `tasks`, for a later `read_task_list`.
 
@@ -151,7 +163,7 @@ def read_source(
     provided = [*task_template([], terms.get("escalate")).provided]
     provided += read_vary(terms.get("vary"), provided)
     reading = _reading(text, terms.get("judge") or "", provided, on_warning, is_new=is_new)
-    return _source_list(terms, reading, on_row)
+    return _source_list(terms, replace(reading, is_exact=is_exact), on_row)
 
 
 def _given_variables(terms: TaskTerms) -> list[str]:
@@ -169,7 +181,10 @@ def _source_list(
     directory = os.fspath(terms.get("cwd") or "")
     if isinstance(source, str | os.PathLike):
         path = os.fspath(source)
-        return _collect(read_rows(path, reading), file_name(path), directory, on_row)
+        tasks = _collect(read_rows(path, reading), file_name(path), directory, on_row)
+        if reading.is_new:
+            _check_total(tasks, file_name(path))
+        return tasks
     rows = frame_rows(source, reading) if is_frame(source) else _python_rows(source, reading)
     return _collect(rows, "tasks", directory, on_row)
 
@@ -346,8 +361,22 @@ def _collect(
     return TaskList(header.values, tasks)
 
 
+def _check_total(tasks: TaskList, name: str) -> None:
+    """Refuses a last row that is labelled as a total, and has the sum of the rows above it."""
+    count, last = len(tasks.rows), tasks.rows[-1]
+    label = next(filter(None, last), "")
+    if count < 3 or not (_TOTAL_LABEL.fullmatch(label) and "total" in label.lower()):
+        return
+    for position, value in enumerate(last):
+        with suppress(ValueError):
+            total = sum(float(row[position] or 0) for row in islice(tasks.rows, count - 1))
+            if total and math.isclose(total, float(value)):
+                problem = f"the last row, {label!r}, is the sum of the others, but would run"
+                raise task_error(name, problem, "remove it; if it is a task, move it up")
+
+
 def _warn_about_values(tasks: TaskList, reading: Reading) -> None:
-    """Warns about rows that may not be tasks, such as a total or a whole list in one line."""
+    """Warns about rows that may not be tasks, such as a total."""
     used = [index for index, name in enumerate(tasks.columns) if reading.is_used(name)]
     for number, row in enumerate(tasks.rows, start=1):
         if empty := [tasks.columns[index] for index in used if not row[index]]:
@@ -357,11 +386,6 @@ def _warn_about_values(tasks: TaskList, reading: Reading) -> None:
         label = next(filter(None, tasks.rows[-1]), "")
         if len(tasks.rows) > 1 and len(tasks.columns) > 1 and _TOTAL_LABEL.fullmatch(label):
             reading.warn(f"the last row, {label!r}, runs as a task; remove it if it is a summary")
-    is_one_line = tasks.columns == [TEXT_COLUMN] and len(tasks.rows) == 1
-    if is_one_line and re.match(r'\[\s*[{"]', tasks.rows[0][0]):
-        reading.warn(
-            "the list has one task, which holds an array; to run its items, save it as .json"
-        )
 
 
 def _python_rows(items: Iterable[object], reading: Reading) -> Iterator[Row]:

@@ -43,6 +43,7 @@ class Reading(msgspec.Struct):
         is_used_exactly: whether it does so in the same spelling.
         provided: the names that have values without being columns.
         is_new: False if a batch exists already, whose list must be read as it was then.
+        is_exact: False for a batch of a release up to 0.6.0, which ignored the formats of numbers.
     """
 
     is_used: Callable[[str], bool]
@@ -50,6 +51,7 @@ class Reading(msgspec.Struct):
     warn: Callable[[str], None]
     provided: list[str]
     is_new: bool
+    is_exact: bool = True
     _optional: set[str] = set()  # The columns that some task has already been allowed to lack.
 
     def allow_missing(self, place: str, columns: Iterable[str]) -> None:

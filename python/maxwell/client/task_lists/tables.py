@@ -176,10 +176,7 @@ def text_records(text: Text, name: str, suffix: str, reading: Reading) -> Iterat
             spans_lines = may_be_plain and len(pending) > 1
             if spans_lines and all(one.count("\t") == tabs and one[0] != "\t" for one in pending):
                 may_be_plain = False
-                reading.warn(
-                    f"{place}: quotes join {len(pending)} lines into one task; if they are several "
-                    'tasks, put the value in double quotes, and write each quote in it as ""'
-                )
+                _check_joined(place, len(pending), reading, has_tabs=tabs > 0)
             if "".join(cells).strip():
                 yield Row(place, cells)
             number += "".join(pending).count("\n")
@@ -190,6 +187,15 @@ def text_records(text: Text, name: str, suffix: str, reading: Reading) -> Iterat
         if "field limit" in str(error):
             problem = f"a value exceeds {VALUE_BYTES_MAX >> 10} KiB, or its quote is not closed"
         raise task_error(place, problem, _QUOTE_HINT) from error
+
+
+def _check_joined(place: str, count: int, reading: Reading, *, has_tabs: bool) -> None:
+    """Refuses quotes around lines that each look like a row, or warns if there is one column."""
+    problem = f"quotes join {count} lines into one task"
+    hint = 'for several tasks, put the value in double quotes, and write each quote in it as ""'
+    if has_tabs and reading.is_new:
+        raise task_error(place, problem, f"{hint}; for one, use the suffix .csv")
+    reading.warn(f"{place}: {problem}; {hint}")
 
 
 def _starts_with_short_records(

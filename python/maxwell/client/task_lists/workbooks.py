@@ -7,6 +7,7 @@ import re
 import warnings
 import zipfile
 from datetime import datetime
+from decimal import ROUND_HALF_UP, Decimal, localcontext
 from itertools import chain, pairwise
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -40,6 +41,10 @@ _CALCULATE_HINT: Final = (
 )
 _ESCAPE: Final = re.compile(r"_x((?i:00[01][0-9A-F]|005F|D[89A-F][0-9A-F]{2}|FFF[EF]))_")
 """Matches the escapes that XML makes necessary. Others, as in `img_x1024_y`, are likely text."""
+_PERCENTAGE: Final = re.compile(r'[#,]*0(?:\.(0{1,30}))?(\\? )?(%|"%"|\\%)(?:_.)?(?:;.*)?')
+"""A format such as `0.00%`. A quoted sign does not multiply the number by 100."""
+_PADDED: Final = re.compile(r"00+(?:\\?[- ]0+)*")
+"""A format with leading zeros, such as `00000` or `000-00-0000`."""
 
 
 class _Sheet(NamedTuple):
@@ -182,14 +187,33 @@ def _sheet_records(sheet: Any, name: str, reading: Reading, *, has_escapes: bool
         values = [_text(cell.value, has_escapes=has_escapes) for cell in cells]
         if not any(map(str.strip, values)):
             continue
-        numbers = (cell for cell in cells if cell.value and cell.data_type == "n")
-        shown = (cell for cell in numbers if re.search("%|^00", cell.number_format))
-        if not has_warned and (cell := next(shown, None)):
-            reading.warn(f"{place}: numbers such as {cell.value} are read without their format")
-            has_warned = True
+        for index, cell in enumerate(cells):
+            is_number = cell.value is not None and cell.data_type == "n"
+            if not (is_number and re.search("%|^00", cell.number_format)):
+                continue
+            if reading.is_exact and (shown := _shown(Decimal(values[index]), cell.number_format)):
+                values[index] = shown
+            elif not has_warned:
+                reading.warn(f"{place}: numbers such as {cell.value} are read without their format")
+                has_warned = True
         check_length(place, sum(map(len, values)))
         width = width or len(values)
         yield Row(place, values + [""] * (width - len(values)))
+
+
+def _shown(number: Decimal, number_format: str) -> str | None:
+    """Returns a percentage or a number with leading zeros as Excel shows it, or else None."""
+    if found := _PERCENTAGE.fullmatch(number_format):
+        decimals, space, sign = found.groups("")
+        percent = number * 100 if sign == "%" else number
+        with localcontext(rounding=ROUND_HALF_UP):
+            return f"{percent:.{len(decimals)}f}{space[-1:]}%"
+    if not (_PADDED.fullmatch(number_format) and number >= 0 and number == int(number)):
+        return None
+    layout = number_format.replace("\\", "")
+    digits = [*str(int(number)).zfill(layout.count("0"))]
+    backwards = [digits.pop() if one == "0" else one for one in reversed(layout)]
+    return "".join([*digits, *reversed(backwards)])
 
 
 def _text(value: object, *, has_escapes: bool) -> str:
