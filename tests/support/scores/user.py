@@ -272,7 +272,10 @@ class User:
             assert int(re.search(r"the agent has (\d+) versions", self._printed)[1]) >= editions
         counts = Counter(row["score"] for row in rows)
         scores = ("solved", "unsolved", "unscored")
-        assert ", ".join(f"{counts[score]} {score}" for score in scores) in self._printed
+        summary = ", ".join(f"{counts[score]} {score}" for score in scores)
+        if counts["solved"] and not self._has_judge:
+            summary = summary.replace(" solved", " succeeded (not judged)")
+        assert summary in self._printed
         for score in scores[1:]:
             groups = re.findall(rf"^(?:maxwell: )?{score}: (\d+) ×", self._printed, re.MULTILINE)
             assert sum(map(int, groups)) == counts[score], self._printed
