@@ -7,6 +7,7 @@ from maxwell.errors import ConfigError
 from maxwell.records.api.models import Submission
 from maxwell.runtimes.ignored_secrets import check_ignored_secrets, secrets_to_hide
 from support.conformance.deployment import cli
+from support.git import shell
 from support.vm_files import write_tree
 
 PROVIDER_KEY = "OPENAI_API_KEY=sk-0123456789abcdef\nMODEL=gpt-4.1\n"
@@ -61,6 +62,7 @@ def test_ignored_data_settings_and_environments_are_accepted(tmp_path):
         "GOOGLE_APPLICATION_CREDENTIALS=~/keys/project.json\n",
         "data/tasks.json": '{"password": "hunter2"}',
         "data/ca.pem": "-----BEGIN CERTIFICATE-----",
+        ".mypy_cache/3.14/secrets.data.json": '{"token_bytes": {"kind": "Gdef"}}',
         "bin/ask-password": "#!/bin/sh",
         "secrets.py": "import os",
         "secrets/vault.py": "import os",
@@ -87,6 +89,31 @@ def test_sandbox_follows_the_same_rule(tmp_path, name):
     for pattern, hidden in ((f"/{name}", [tmp_path / name]), (f"!/{name}", [])):
         (tmp_path / ".maxwellignore").write_text(pattern)
         assert secrets_to_hide(tmp_path, ()) == hidden
+
+
+@pytest.mark.parametrize("directory", ["main", "linked"])
+def test_tracked_file_is_not_ignored(tmp_path, directory):
+    tree = {".gitignore": ".env*\n*.pem", ".env.example": "SEARCH_API_KEY=your-key-here"}
+    main = write_tree(tmp_path / "main", tree | {"tests/a.pem": SECRETS["private/deploy.pem"]})
+    shell(main, "git init -q; git add -f .; git commit -qm first; git worktree add -q ../linked")
+    root = tmp_path / directory
+    check_ignored_secrets(root, ())
+    assert secrets_to_hide(root, ()) == secrets_to_hide(root / "tests", ()) == []
+    write_tree(root, {".env": SECRETS[".env"], "a.pem": SECRETS["private/deploy.pem"]})
+    with pytest.raises(ConfigError, match=r"ignores: '\.env', 'a\.pem'") as caught:
+        secrets_to_hide(root, ())
+    assert f"--env-file {root}/.env" in caught.value.hint
+
+
+def test_provider_key_in_an_agents_settings_counts_only_if_it_is_not_masked(tmp_path):
+    name, key = ".claude/settings.local.json", "sk-ant-0123456789abcdef"
+    write_tree(tmp_path, {".gitignore": name, name: f'{{"env": {{"ANTHROPIC_API_KEY": "{key}"}}}}'})
+    assert secrets_to_hide(tmp_path, ()) == []
+    with pytest.raises(ConfigError):
+        check_ignored_secrets(tmp_path, ())
+    write_tree(tmp_path, {name: '{"env": {"DB_PASSWORD": "hunter2"}}'})
+    with pytest.raises(ConfigError):
+        secrets_to_hide(tmp_path, ())
 
 
 def test_sandbox_hides_maxwells_own_key(tmp_path):

@@ -32,6 +32,8 @@ from maxwell.runtimes.command.confine.env_secret_masking import (
     SKIPPED_DIRECTORIES,
     find_files,
     mask,
+    mask_settings,
+    settings_file,
 )
 from maxwell.util.file_trees.archive.directory_walk import open_directory, walk
 from maxwell.util.file_trees.archive.ignore_rules import IGNORE_FILE, IgnoreRules, parse_pattern
@@ -44,6 +46,8 @@ if TYPE_CHECKING:
 FILE_BYTES_MAX: Final = 64 << 10
 """A larger file is data, and not a credential."""
 _LISTED_MAX: Final = 5
+_INDEX_BYTES_MAX: Final = 64 << 20
+"""Enough for 500,000 tracked files."""
 _NODE_KEY: Final = "node.key"
 """Maxwell's signing key, which no job needs."""
 _SECRET_FILE: Final = re.compile(
@@ -169,9 +173,11 @@ def _shown_error(root: Path, found: Sequence[str]) -> ConfigError:
         repository = shlex.quote(os.path.dirname(path))
         hint = f"remove the credentials, or show them with --dir {repository}"
     else:
+        is_env = ENV_FILE_NAME.fullmatch(os.path.basename(path))
+        option = shlex.join(("--env-file", path) if is_env else ("--dir", f"{path}:ro"))
         hint = (
-            f"add {shlex.quote(f'/{found[0]}')} to {root / IGNORE_FILE} to hide that file, or show "
-            f"it with --dir {shlex.quote(f'{path}:ro')}; --env-file passes variables"
+            f"pass {option} if the command needs that file; otherwise, hide it by adding "
+            f"{shlex.quote(f'/{found[0]}')} to {root / IGNORE_FILE}"
         )
     return ConfigError(
         f"the sandbox would show {root} with secrets that git ignores: "
@@ -213,7 +219,12 @@ def _has_secret(root: Path, path: str, status: os.stat_result, *, masks_keys: bo
     if ENV_FILE_NAME.fullmatch(name):
         data = mask(_read(root / path), {}) if masks_keys else _read(root / path)
         return any(secrets_of_env_file(data)) or bool(SECRET_FORMS.search(_decoded(data)))
-    text = _decoded(_read(root / path)) if _POSSIBLE_SECRET_FILE.fullmatch(name) else ""
+    if not _POSSIBLE_SECRET_FILE.fullmatch(name) or ".mypy_cache/" in path:
+        return False  # That cache describes modules such as `secrets`.
+    data = _read(root / path)
+    if masks_keys and (settings := settings_file(root / path)):
+        data = mask_settings(data, settings, {})
+    text = _decoded(data)
     return Redactor(()).text(text) != text
 
 
@@ -243,10 +254,24 @@ def _is_ignored(path: Path, git_rules: Callable[[Path], IgnoreRules]) -> bool:
     """Applies the ignore files from a file's directory up to its repository's top, if any."""
     for parent in path.parents:
         if git_rules(parent).find(str(path.relative_to(parent)), is_directory=False):
-            return True
+            return not _is_tracked(path)
         if os.path.lexists(parent / ".git"):
             break
     return False
+
+
+def _is_tracked(path: Path) -> bool:
+    """Git does not ignore a file in its index, such as `.env.example`, whatever the rules say.
+
+    This reads the index, because running git could run a program that a job has configured.
+    """
+    top = next((parent for parent in path.parents if os.path.lexists(parent / ".git")), None)
+    if top is None:
+        return False
+    linked = os.fsdecode(_read(top / ".git")).removeprefix("gitdir:").strip()  # As in a worktree.
+    name = os.fsencode(path.relative_to(top))
+    entry = len(name).to_bytes(2) + name + b"\0"
+    return entry in _read(top / (linked or ".git") / "index", _INDEX_BYTES_MAX)
 
 
 def _git_rules(directory: Path) -> IgnoreRules:
@@ -268,8 +293,8 @@ def _users_ignore_file() -> Path:
     return Path(os.path.expanduser(names[-1].strip())) if names else Path(folder, "ignore")
 
 
-def _read(path: Path) -> bytes:
+def _read(path: Path, bytes_max: int = FILE_BYTES_MAX) -> bytes:
     try:
-        return read_regular_file(path, FILE_BYTES_MAX) or b""
+        return read_regular_file(path, bytes_max) or b""
     except OSError, ValueError:
         return b""

@@ -89,8 +89,8 @@ def mask_env_files(mounts: FileLayout, explicit: Sequence[str], gateway: Mapping
     settings: dict[Path, SettingsFile] = {}
     for path in found:
         real = Path(os.path.realpath(path))
-        if suffix := next(filter(str(path).endswith, _SETTINGS), None):
-            settings[real] = _SETTINGS[suffix]
+        if file := settings_file(path):
+            settings[real] = file
         if mounts.is_visible(real):
             targets[real] = real
         elif real in explicit_paths and mounts.is_visible(path):
@@ -116,6 +116,11 @@ def mask_env_files(mounts: FileLayout, explicit: Sequence[str], gateway: Mapping
             mounts.replace(path, masked)
         if len(mounts.files) > MASKED_FILES_MAX:
             raise _limit_error(mounts.cwd, f"{MASKED_FILES_MAX} .env files to mask")
+
+
+def settings_file(path: Path) -> SettingsFile | None:
+    """Returns the kind of agent settings that a file has, if any."""
+    return next((file for end, file in _SETTINGS.items() if str(path).endswith(end)), None)
 
 
 def _limit_error(cwd: Path, files: str) -> ConfigError:
