@@ -25,8 +25,11 @@ if TYPE_CHECKING:
 
 ENTRIES_MAX: Final = 200_000
 """Limit on each search for a match. It equals the number of files that a VM can receive."""
-_DELIBERATE: Final = re.compile(r"(?<!\\)\[[^][]*\]|\\[][ #!?]|^\*(\.py)?,(cover|v)$")
-"""Bracket expressions, usual escapes, and the files of coverage.py and RCS."""
+_DELIBERATE: Final = re.compile(
+    r"(?<!\\)\[[^][]*\]|\\[][ #!?()]|^~?\\[$~.]|\{\{[^{},]*\}\}|^\*(\.py)?,(cover|v)$|^Icon\r+$"
+    r"|^Screen ?[Ss]hot \*"
+)
+"""Bracket expressions, usual escapes and template fields; files of coverage.py, RCS and macOS."""
 _MISTAKES: Final = (
     (r"\s#", "a comment needs a line of its own"),
     (r"^\s", "its indent is part of the pattern"),

@@ -143,6 +143,8 @@ def test_mistaken_line_is_rejected_unless_it_matches(tmp_path, line, match, caus
 def test_usual_lines_need_not_match(tmp_path):
     lines = ["*.py[cod]", "*.py,cover", "*$py.class", r"\#*\#", r"z\[1]", "[ ,]x", "key  ", "é/"]
     lines += ["Network Trash Folder", "Read me.txt", r"\ a\ ", "  # note", "\t", "!keep", "~$*"]
+    lines += ["Icon\r\r", r"\$RECYCLE.BIN/", r"~\$*", r"\.env", r"*.synctex\(busy\)"]
+    lines += ["{{cookiecutter.name}}/", "Screenshot *.png"]
     write_tree(tmp_path, {".maxwellignore": "\n".join(lines)})
     check_exclusions(tmp_path)
 
