@@ -30,6 +30,12 @@ SECRET_FORMS: Final = re.compile(
     """,
     re.VERBOSE | re.DOTALL,
 )
+SECRET_FORM_CONTEXTS: Final = ("://", "Bearer ")
+SECRET_FORM_STARTS: Final = (
+    "sk-", "xai-", "glpat-", "xox", "github_pat_", "AIza", "hf_", "gsk_", "gho_", "ghp_", "ghs_",
+    "ghu_", "ghr_", "AKIA", "ASIA", "-----BEGIN",
+)  # fmt: skip
+"""Every match of `SECRET_FORMS` has one of these starts, or follows one of those contexts."""
 _LABEL: Final = re.compile(
     r"""
     (?<![\w${-])

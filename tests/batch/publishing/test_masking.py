@@ -4,6 +4,7 @@ import base64
 import html
 import json
 import random
+import re
 import shlex
 import string
 from itertools import pairwise
@@ -18,6 +19,7 @@ from maxwell.batch.publishing.logs import published_output
 from maxwell.batch.publishing.masking import Masker, SecretFound
 from maxwell.batch.publishing.publication import Publication
 from maxwell.batch.publishing.withholding import without_judge_quotes
+from maxwell.config.redaction import SECRET_FORMS
 from maxwell.records.api.models import Process
 from maxwell.records.log_files import NOTE, STDERR, STDOUT
 from maxwell.records.private_terms import PrivateTerms
@@ -103,6 +105,14 @@ def test_unmistakable_credential_is_masked_although_it_is_unknown(text, masked):
 )
 def test_text_that_only_resembles_a_credential_stays(text):
     assert masker_of("another secret").text(text) == text
+
+
+@pytest.mark.parametrize(
+    "start",
+    [*re.findall(r"(?<=[:|])(\w+-?)(?=[|)])", SECRET_FORMS.pattern), "xoxb-", "gho_", "ghr_"],
+)
+def test_every_form_of_key_is_masked(start):
+    assert masker_of("another secret").text(f"task-{start}{'Zq81' * 5}") == "task-***"
 
 
 def random_secret(rng):

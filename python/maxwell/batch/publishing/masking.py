@@ -7,7 +7,12 @@ from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from maxwell.batch.publishing.search import Search
-from maxwell.config.redaction import REDACTED, SECRET_FORMS
+from maxwell.config.redaction import (
+    REDACTED,
+    SECRET_FORM_CONTEXTS,
+    SECRET_FORM_STARTS,
+    SECRET_FORMS,
+)
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.environment import KEY_PREFIX
 from maxwell.records.private_terms import WINDOW_BYTES, text_bytes
@@ -35,6 +40,8 @@ _CUT_WORD: Final = re.compile(r"(?<!\S)…\S+|(?<!\S)[^\s…]+…\Z")
 """Maxwell has shortened the text here, so the word may be part of a secret or a path."""
 _JOB_KEY: Final = re.compile(rf"{KEY_PREFIX}[\w-]+".encode())
 _FORMS: Final = re.compile(SECRET_FORMS.pattern.encode(), re.VERBOSE | re.DOTALL)
+_SIGNS: Final = re.compile("|".join((*SECRET_FORM_CONTEXTS, *SECRET_FORM_STARTS)).encode())
+"""A search for these literals is about eight times as fast as one for `_FORMS`."""
 _LIKELY_SECRETS: Final = (
     _FORMS,
     re.compile(rb"""(?:(?<=TOKEN=)|(?<=SECRET=)|(?<=PASSWORD=)|(?<=_KEY=))[^\s\\"']{7,}"""),
@@ -203,7 +210,11 @@ def credentials(data: bytes) -> Iterator[re.Match[bytes]]:
     Models also write `sk-learn` and `user:password@host`, and a masked reply cannot be replayed.
     """
     position = 0
-    while match := _FORMS.search(data, position):
+    while sign := _SIGNS.search(data, position):
+        start = sign.end() if sign[0].decode() in SECRET_FORM_CONTEXTS else sign.start()
+        if (match := _FORMS.match(data, start)) is None:
+            position = sign.start() + 1
+            continue
         position = match.end()
         if not match[0].startswith(b"-----"):
             is_random = not all(map(_WORDS.fullmatch, _LONG_RUN.findall(match[0])))
