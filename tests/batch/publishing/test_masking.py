@@ -267,3 +267,8 @@ def test_paths_become_labels_unless_they_only_begin_alike():
     terms = with_path(with_path(PrivateTerms(), "/home/al", "~"), "/home/al/my work", "$PROJECT")
     text = "/home/al/x, /home/alice, /home/al/my work/y, %2Fhome%2Fal."
     assert Masker(terms).text(text) == "~/x, /home/alice, $PROJECT/y, ~."
+
+
+def test_token_is_masked_although_its_label_ends_another_key():
+    key = "Zq81" * 5
+    assert masker_of("another secret").text(f"sk-{key}Bearer {key}") == "*** ***"

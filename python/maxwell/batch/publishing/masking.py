@@ -209,13 +209,13 @@ def credentials(data: bytes) -> Iterator[re.Match[bytes]]:
 
     Models also write `sk-learn` and `user:password@host`, and a masked reply cannot be replayed.
     """
-    position = 0
+    position = end = 0
     while sign := _SIGNS.search(data, position):
+        position = sign.start() + 1
         start = sign.end() if sign[0].decode() in SECRET_FORM_CONTEXTS else sign.start()
-        if (match := _FORMS.match(data, start)) is None:
-            position = sign.start() + 1
+        if start < end or (match := _FORMS.match(data, start)) is None:
             continue
-        position = match.end()
+        end = match.end()
         if not match[0].startswith(b"-----"):
             is_random = not all(map(_WORDS.fullmatch, _LONG_RUN.findall(match[0])))
             if is_random and not _PLACEHOLDER.search(match[0]):
@@ -223,7 +223,7 @@ def credentials(data: bytes) -> Iterator[re.Match[bytes]]:
         elif _KEY_BODY.match(match[0]):
             yield match
         else:  # The mere header of a private key matches all that follows it.
-            position = match.start() + 1
+            end = start + 1
 
 
 def _lacks_text(item: object) -> bool:
