@@ -29,12 +29,18 @@ _SUFFIXES: Final = (
 )  # fmt: skip
 _NO_INPUT: Final = re.compile(
     r"(?<![a-z])((log|cache|out|output|result|error|failure|state|checkpoint|secret|credential"
-    r"|token)s?|failed|history|progress|te?mp|answer|solution)(?![a-z])",
+    r"|token|report|score|metric|prediction|trace|transcript)s?|failed|history|progress|te?mp"
+    r"|answer|solution|summary|stats|usage|last|bad|seen|debug)(?![a-z])",
     re.IGNORECASE,
 )
 """Files that change by themselves, and secrets, which may change while a program stays the same."""
+_PROMPT_TOPIC: Final = re.compile(
+    r"(^|/)(prompts/[^/]+|(answer|solution|summary|report|score|output)[_-]prompt\.\w+)$"
+)
+"""In these names, such a word says what a prompt asks for."""
 _PROMPT: Final = re.compile(
-    r"(prompt|instruction|system|template)[^/]*$|/(prompts|templates)/[^/]+$|\.(j2|jinja2?)$",
+    r"(prompt|instruction|(?<![a-z])system|template)[^/]*$|/(prompts|templates)/[^/]+$"
+    r"|\.(j2|jinja2?)$",
     re.IGNORECASE,
 )
 
@@ -46,19 +52,25 @@ def named_inputs(paths: NamedPaths, homes: Collection[Path]) -> list[str]:
         name
         for name in paths.read
         if name.endswith(_SUFFIXES) and os.path.basename(name) not in written
-        if not _NO_INPUT.search("/".join(name.split("/")[-2:]))
     )
     if not names:
         return []
     directories = [*sorted(map(str, homes)), *sorted(_named_directories(paths.read, homes))]
     pairs = islice(product(directories, names), _LOOKUPS_MAX)
-    candidates = dict.fromkeys(os.path.normpath(os.path.join(*pair)) for pair in pairs)
+    inputs = (os.path.join(*pair) for pair in pairs if _may_be_input(*pair))
+    candidates = dict.fromkeys(map(os.path.normpath, inputs))
     return [*islice(filter(_is_small_file, candidates), _FILES_MAX)]
 
 
 def is_prompt(path: str) -> bool:
     """Returns whether an input's name says that it is a prompt."""
     return _PROMPT.search(path) is not None
+
+
+def _may_be_input(directory: str, name: str) -> bool:
+    if not _NO_INPUT.search("/".join(name.split("/")[-2:])):
+        return True
+    return _PROMPT_TOPIC.search(f"{os.path.basename(directory)}/{name}") is not None
 
 
 def _named_directories(words: Iterable[str], homes: Iterable[Path]) -> Iterator[str]:

@@ -17,6 +17,7 @@ import maxwell
 from maxwell.errors import ConfigError
 from support.conformance.deployment import Daemon, cli, output_of
 from support.conformance.scored_batch import batch, open_interface  # noqa: F401 - a fixture
+from support.vm_files import write_tree
 
 needs_sandbox = pytest.mark.skipif(not shutil.which("bwrap"), reason="needs bubblewrap")
 
@@ -441,12 +442,14 @@ def test_advised_command_shows_the_file_that_an_attempt_lacked(run):
     ("name", "source", "words"),
     [
         ("prompt.txt", "ANSWER = open('prompt.txt').read()", ()),
+        ("answer_prompt.txt", "ANSWER = open('answer_prompt.txt').read()", ()),
+        ("prompts/output.md", "ANSWER = open('prompts/output.md').read()", ()),
         ("texts/a.md", "ANSWER = (Path(__file__).parent / 'texts' / 'a.md').read_text()", ()),
         ("a.yaml", "ANSWER = open(sys.argv[-1]).read()", ("--", *AGENT[1:], "a.yaml")),
         ("a.txt", "ANSWER = open(os.environ['TEXT']).read()", ("--env=TEXT=a.txt", *AGENT)),
         ("a.txt", "ANSWER = open(sys.argv[-1]).read()", ("--vary=v=a", *AGENT, "{v}.txt")),
     ],
-    ids=["string", "joined", "argument", "variable", "variant"],
+    ids=["string", "suffix", "directory", "joined", "argument", "variable", "variant"],
 )
 def test_edited_prompt_makes_another_agent(run, name, source, words):
     Path("answers.py").write_text(f"import os, sys\nfrom pathlib import Path\n{source}\n")
@@ -514,3 +517,38 @@ def test_files_that_the_agent_writes_are_not_its_inputs(run, words):
 
     assert run.scores() == ["solved"] * 4
     assert "versions" not in done.err
+
+
+@pytest.mark.parametrize("name", ["filesystem.json", "prompts_seen.json", "bad_prompts.txt"])
+def test_file_that_only_a_later_attempt_writes_does_not_stop_the_batch(run, name):
+    Path("answers.py").write_text(f"ANSWER, RECORD = 42, {name!r}\n")
+    Path(name).write_text("from an earlier batch")
+    Path("on-t2").write_text(f"echo t2 >> {name}")
+
+    run.start("--parallel=1", *JUDGE, *AGENT)
+
+    assert run.scores() == ["solved"] * 4
+
+
+def test_records_that_change_between_runs_are_not_inputs(run):
+    names = ["summary.json", "report.md", "scores.json", "usage.json", "last_prompt.txt"]
+    Path("answers.py").write_text(f"ANSWER, RECORDS = 42, {names!r}\n")
+    write_tree(Path(), dict.fromkeys(names, "old"))
+    run.start("--tasks-max=1", *JUDGE, *AGENT)
+    write_tree(Path(), dict.fromkeys(names, "new"))
+
+    run.again("resume")
+
+    assert run.scores() == ["solved"] * 4
+
+
+def test_new_agent_may_write_a_file_that_is_named_like_a_prompt(run):
+    run.start("--tasks-max=1", *JUDGE, *AGENT)
+    Path("answers.py").write_text(
+        "import sys\nANSWER, FILE = 42, 'prompt.txt'\nopen(FILE, 'w').write(sys.argv[1])\n"
+    )
+    Path("prompt.txt").write_text("from a run of the agent alone")
+
+    run.again("resume", "--allow-new-agent", "--parallel=1")
+
+    assert run.scores() == ["solved"] * 4

@@ -155,7 +155,9 @@ class CodeWatch:
 
     def _prompts(self, code: TrackedCode) -> list[str]:
         """Returns the agent's prompts, once an attempt has shown that it does not write them."""
-        return [*filter(is_prompt, code.agent.inputs)] if self._scored() else []
+        planned = [one for one in code.versions.agents if not one.is_unplanned]
+        has_attempt = self._scored() > planned[-1].scored_before
+        return [*filter(is_prompt, code.agent.inputs)] if has_attempt else []
 
     def _check_judge(self, job: ProcessConfig | None) -> None:
         """Accepts an edited judge if it is unused and no file is gone; else sets `_judge_edit`."""
