@@ -18,6 +18,8 @@ KEYS = {"bench", "value", "unit", "target", "peer", "peer_value", "ok", "what"}
 TIME_UNITS = {"ns", "us", "ms", "s"}
 """Time units. Timings vary by CPU, so their targets must be relative to a baseline."""
 VIRTUAL_TIME = {"call_replay", "heat_scenarios"}
+ABSOLUTE_TARGETS = {"large_batch.total"}
+"""A million tasks should take half an hour on two cores, however fast the baseline is."""
 LONGEST = {"real_agents", "schedulers"}
 """They compile the bytecode of large SDKs, and emulate whole nodes."""
 
@@ -57,7 +59,8 @@ def test_bench_runs_and_prints_result_lines(path: Path) -> None:
         assert isinstance(result["ok"], bool)
         has_target = result["target"] is not None or "minimum" in result
         assert has_target or result["ok"], "report-only lines are always ok"
-        if result["target"] is not None and path.stem not in VIRTUAL_TIME:
+        is_exempt = path.stem in VIRTUAL_TIME or result["bench"] in ABSOLUTE_TARGETS
+        if result["target"] is not None and not is_exempt:
             assert result["unit"] not in TIME_UNITS or "target_times_peer" in result, result
     names = [result["bench"] for result in results]
     assert len(names) == len(set(names)), "each figure has one name"
