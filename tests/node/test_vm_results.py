@@ -82,7 +82,7 @@ class Trial:
         assert bool(disks) == (waited.code == 125), job.why()
         if disks:
             done = maxwell("recover", disks[0], cwd=self.root)
-            assert done.code == int("not shut down cleanly" in done.err), done.err
+            assert done.code == 0, done.err
         for number in range(1, count + 1):
             path = self.work / f"out/{number}"
             if follows_shutdown and not path.read_text():

@@ -240,8 +240,7 @@ def test_files_of_a_crashed_vm_are_recoverable(mode, mode_name):
     assert (result.record["cause"], result.done.code) == ("results_missing", 125), result.summary
     disk = re.findall(r"`maxwell recover (\S+)`", result.summary)[0]
     assert disk in mode.why(result.run)
-    done = cli("recover", disk, *(("--to", result.run.directory) if mode_name == "cluster" else ()))
-    assert (done.code, "may be missing or incomplete" in done.err) == (1, True), done.err
+    output_of("recover", disk, *(("--to", result.run.directory) if mode_name == "cluster" else ()))
     found = [
         (result.run.directory / name).read_text() for name in ("result", "script", "script.vm")
     ]

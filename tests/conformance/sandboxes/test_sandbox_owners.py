@@ -105,7 +105,7 @@ box.commands.run("echo paid >work; sync; yes >/dev/null", **PATIENT)
     assert (job.cause, remaining(node)) == ("energy_max", []), done.err
     assert 50e6 < job.used_uj <= 60e6
     _, _, advice = info(node, done.out.decode().strip()).reason.partition("`maxwell recover ")
-    assert cli("recover", advice.split()[0], "--to", tmp_path / "got").code == 1
+    assert cli("recover", advice.split()[0], "--to", tmp_path / "got").code == 0
     assert [path.read_text() for path in tmp_path.glob("got/**/work")] == ["paid\n"]
 
 

@@ -14,14 +14,7 @@ from e2b_code_interpreter import Sandbox as Interpreter
 
 import maxwell
 from maxwell.records.api.models import NewGrant
-from support.conformance.deployment import (
-    AMPLE_SUPPLY,
-    CORE_POWER_MW,
-    Daemon,
-    cli,
-    deploy,
-    output_of,
-)
+from support.conformance.deployment import AMPLE_SUPPLY, CORE_POWER_MW, Daemon, deploy, output_of
 from support.conformance.sandbox_clients import (
     E2B,
     PATIENT,
@@ -169,7 +162,7 @@ def test_changed_options_quotas_and_revocation_keep_files(tmp_path):
         with refused("kept for 7 days"):
             box.files.read("work")
         disk = re.search(r"maxwell recover (\S+)", job_of(node, box).reason)[1]
-    assert cli("recover", disk, "--to", tmp_path / "files").code == 1
+    output_of("recover", disk, "--to", tmp_path / "files")
     assert (tmp_path / "files/home/user/work").read_text() == "still here"
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json as json_module
 import os
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import click
 
@@ -16,8 +16,6 @@ from maxwell.errors import VmError
 
 if TYPE_CHECKING:
     from maxwell.runtimes.vm.kept_disks import KeptDisk
-
-EXIT_INCOMPLETE: Final = 1
 
 
 @click.command()
@@ -36,8 +34,8 @@ def command(
     disk or of its job. Without it, the kept disks are listed. Run this on the machine that ran the
     job, as the same user.
 
-    After a crash, and for a sandbox, files on the disk may be incomplete, and the exit code is 1.
-    Your files are then neither replaced nor deleted, and the VM's versions are saved as FILE.vm.
+    After a crash, files on the disk may be incomplete. Your files are then neither replaced nor
+    deleted, and the VM's versions are saved beside them as FILE.vm.
     """
     from maxwell.runtimes.vm.kept_disks import kept_disks
 
@@ -51,9 +49,10 @@ def command(
     if to is not None and discard:
         raise click.UsageError("--to and --discard are mutually exclusive")
     disk = _find(kept_disks(), name)
-    code = 0 if discard else _recover(disk, os.path.realpath(to) if to else None, settings)
+    if not discard:
+        _recover(disk, os.path.realpath(to) if to else None, settings)
     disk.remove()
-    return code
+    return 0
 
 
 def _list(disks: list[KeptDisk], *, json: bool) -> None:
@@ -96,8 +95,7 @@ def _find(disks: list[KeptDisk], name: str) -> KeptDisk:
     return found[0]
 
 
-def _recover(disk: KeptDisk, target: str | None, settings: Settings) -> int:
-    """Copies all that is on the disk, and returns the exit code."""
+def _recover(disk: KeptDisk, target: str | None, settings: Settings) -> None:
     from maxwell.runtimes.vm.disk.recovery import recover
 
     if not (directory := target or disk.owner.directory):
@@ -124,7 +122,5 @@ def _recover(disk: KeptDisk, target: str | None, settings: Settings) -> int:
             f"missing or incomplete; nothing in {directory} was replaced or deleted"
         )
         print_hint("check new files before you use them, and compare each FILE.vm with FILE")
-        return EXIT_INCOMPLETE
-    if not settings.quiet:
+    elif not settings.quiet:
         print_note(f"recovered the files of {disk.owner.job} to {directory}")
-    return 0
