@@ -185,6 +185,7 @@ def test_client_that_gave_up_gets_the_standard_tier_next():
             wait_until(lambda: s.invoice.lines and s.run.gateway.flex_waits)
         wait_until(lambda: not s.run.gateway.flex_waits)
         s.provider.release.set()
+        wait_until(s.records)  # While funds are reserved for it, the next call names its tier.
         s.call("chat", model="gpt-5")
         wait_until(lambda: len(s.records()) == 2)
     assert sent_tiers(s) == ["flex", None]
@@ -229,6 +230,7 @@ def test_tier_that_never_answers_is_left(monkeypatch):
         with raw_call(s, "x-stainless-read-timeout", stream=False):
             wait_until(lambda: s.invoice.lines)
         s.provider.release.set()
+        wait_until(s.records)  # While funds are reserved for it, the next call names its tier.
         s.call("chat", model="gpt-5")
         wait_until(lambda: len(s.records()) == 2)
     assert sent_tiers(s) == ["flex", None]
