@@ -344,6 +344,22 @@ def test_percentages_and_leading_zeros_are_read_as_shown(number, number_format, 
     assert earlier.rows == [[str(number)]]
 
 
+@pytest.mark.parametrize(
+    ("number", "number_format"), [(0.5, "0.0#%"), (0.5, "[Red]0%"), (-7, "000")]
+)
+def test_percentage_or_padding_that_cannot_be_read_as_shown_is_refused(number, number_format):
+    book = openpyxl.Workbook()
+    book.active["A1"], book.active["A2"] = "v", number
+    book.active["A2"].number_format = number_format
+    notes = book.create_sheet("notes")  # Its first row is read too, to choose the sheet.
+    notes["A1"], notes["A1"].number_format = number, number_format
+    book.save("t.xlsx")
+    terms = {"tasks": "t.xlsx"}
+    with pytest.raises(ConfigError, match=r"t\.xlsx:2: .* format"):
+        read_task_list(["{v}"], terms, lambda _: None)
+    assert read_task_list(["{v}"], terms, lambda _: None, is_new=False).rows == [[str(number)]]
+
+
 def raw_workbook(*cells, calculation='fullCalcOnLoad="1"', text=""):
     """Returns a column `v` with these cells, and `text` as a shared string, as XlsxWriter would."""
     with zipfile.ZipFile(io.BytesIO(workbook([["v"]]))) as source:

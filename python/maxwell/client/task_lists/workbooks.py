@@ -193,6 +193,9 @@ def _sheet_records(sheet: Any, name: str, reading: Reading, *, has_escapes: bool
                 continue
             if reading.is_exact and (shown := _shown(Decimal(values[index]), cell.number_format)):
                 values[index] = shown
+            elif reading.is_new and width:  # A header may be that of a sheet without tasks.
+                problem = f"cannot read {cell.value} in its format {cell.number_format[:80]!r}"
+                raise task_error(place, problem, f"clear the format, or {_SAVE_HINT}")
             elif not has_warned:
                 reading.warn(f"{place}: numbers such as {cell.value} are read without their format")
                 has_warned = True
