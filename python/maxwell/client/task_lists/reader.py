@@ -123,8 +123,10 @@ def read_task_list(
     provided = [*task_template([], terms.get("escalate")).provided]
     vary = with_repeat(read_vary(terms.get("vary"), provided), terms.get("repeat"))
     text = job_text(words, terms, names)
-    reading = _reading(text, judge, [*provided, *vary], on_warning, is_new=is_new)
-    tasks = _source_list(terms, replace(reading, is_exact=is_exact))
+    reading = _reading(
+        text, judge, [*provided, *vary], on_warning, is_new=is_new, is_exact=is_exact
+    )
+    tasks = _source_list(terms, reading)
     if not tasks.vary:
         hidden = terms.get("judge_only") or ()
         hidden = [hidden] if isinstance(hidden, str) else hidden
@@ -162,8 +164,9 @@ def read_source(
     text = job_text(words, terms, _given_variables(terms))
     provided = [*task_template([], terms.get("escalate")).provided]
     provided += read_vary(terms.get("vary"), provided)
-    reading = _reading(text, terms.get("judge") or "", provided, on_warning, is_new=is_new)
-    return _source_list(terms, replace(reading, is_exact=is_exact), on_row)
+    judge = terms.get("judge") or ""
+    reading = _reading(text, judge, provided, on_warning, is_new=is_new, is_exact=is_exact)
+    return _source_list(terms, reading, on_row)
 
 
 def _given_variables(terms: TaskTerms) -> list[str]:
@@ -292,7 +295,13 @@ def _check_placeholders(
 
 
 def _reading(
-    text: str, judge: str, provided: list[str], warn: Callable[[str], None], *, is_new: bool
+    text: str,
+    judge: str,
+    provided: list[str],
+    warn: Callable[[str], None],
+    *,
+    is_new: bool,
+    is_exact: bool,
 ) -> Reading:
     def is_used_exactly(column: str) -> bool:
         return is_used(column, text) or is_used(column, judge)
@@ -300,7 +309,7 @@ def _reading(
     def is_used_in_any_case(column: str) -> bool:
         return is_used_exactly(column) or bool(other_spellings(column, text, provided))
 
-    return Reading(is_used_in_any_case, is_used_exactly, warn, provided, is_new)
+    return Reading(is_used_in_any_case, is_used_exactly, warn, provided, is_new, is_exact)
 
 
 def judge_only_files(terms: TaskTerms) -> list[str]:

@@ -51,7 +51,7 @@ class Reading(msgspec.Struct):
     warn: Callable[[str], None]
     provided: list[str]
     is_new: bool
-    is_exact: bool = True
+    is_exact: bool
     _optional: set[str] = set()  # The columns that some task has already been allowed to lack.
 
     def allow_missing(self, place: str, columns: Iterable[str]) -> None:
