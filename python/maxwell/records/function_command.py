@@ -26,7 +26,7 @@ _RUNNER: Final = rf"(/.*{STORE_PREFIX}\d+/([0-9a-f]{{64}}))/{re.escape(RUNNER_FI
 
 
 class FunctionSources(msgspec.Struct, frozen=True):
-    """What leads a function to files of its project, which are not saved with it.
+    """A function's references to project files, which are not saved with it.
 
     Attributes:
         files: the user's scripts and modules that have its code.

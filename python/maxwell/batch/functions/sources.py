@@ -1,4 +1,4 @@
-"""Lists what leads a function to the files that it reads, such as a `.env` file or a prompt."""
+"""Lists a function's references to the files that it reads, such as `.env` or a prompt."""
 
 from __future__ import annotations
 

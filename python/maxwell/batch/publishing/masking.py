@@ -205,7 +205,7 @@ class Masker:
 
 
 def credentials(data: bytes) -> Iterator[re.Match[bytes]]:
-    """Yields what has a secret's form and a random part.
+    """Yields the strings that have a secret's form and a random part.
 
     Models also write `sk-learn` and `user:password@host`, and a masked reply cannot be replayed.
     """

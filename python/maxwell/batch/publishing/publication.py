@@ -110,7 +110,7 @@ class Publication:
         self._causes = Counter[str]()
         """The failed tasks by cause, to replace counts whose keys may quote the judge."""
         self._examples: set[bytes] = set()
-        """What looks like a credential in the tasks' values, and so is part of the work."""
+        """Strings in the tasks' values that resemble credentials. They are not masked."""
         terms = self._survey(tasks, terms, progress)
         self.masker: Final = Masker(terms, lacks_secrets=lacks_secrets, public=self._examples)
         self._varied = {
