@@ -92,18 +92,18 @@ def economy(
     rows: list[Row] = []
     honest: dict[tuple[str, int], Outcome] = {}
     for name, incomes in (("equal incomes", equal), ("unequal incomes, 1 to 13", unequal)):
-        least: list[float] = []
+        smallest_shares: list[float] = []  # By seed, relative to an equal share of the slices.
         waits: list[int] = []
         for seed in seeds:
             report_progress(name, seed)
             out = market(seed, incomes, turns=turns)
-            least.append(min(out.served) * ACCOUNTS / sum(out.served))
+            smallest_shares.append(min(out.served) * ACCOUNTS / sum(out.served))
             waits += out.waits
             if incomes is equal:
                 honest["market", seed] = out
         waits.sort()
-        long = float(waits[len(waits) * 99 // 100])
-        rows.append(Row(name, (min(least), long, float(waits[-1]), None, None, None)))
+        p99_wait = float(waits[len(waits) * 99 // 100])
+        rows.append(Row(name, (min(smallest_shares), p99_wait, float(waits[-1]), None, None, None)))
     for seed in seeds:
         honest["stride", seed] = stride(seed, turns=turns)
     # By strategy: account 0's value relative to its honest run, in the market and under stride.

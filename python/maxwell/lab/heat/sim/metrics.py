@@ -412,7 +412,7 @@ class Metrics:
             frozen_price=self._frozen["price"],
             frozen_at_end=frozen_now,
             value_kept_ratio=_r(self._value / self._value_all, 6) if self._value_all else 1.0,
-            work_kept_ratio=_r(self._work_ratio(), 6),
+            work_kept_ratio=_r(self._work / max(self._work_all, 1e-9), 6),
             load_sd_w=_r(self._load_sd()),
             spatial_sd_k=_r(self._spatial or float(np.std(plant.t_die_c))),
             spectral_peak_ratio=_maybe(self._spectral_peak()),
@@ -456,9 +456,6 @@ class Metrics:
             redecide_s=redecide_s(settings, load_w, delay_s),
             softness_ln=settings.softness_ln,
         )
-
-    def _work_ratio(self) -> float:
-        return self._work / max(self._work_all, 1e-9)
 
     def _quarantined(self, *, lying: bool, doubt: bool = False) -> int:
         """Counts the nodes that at least one honest node has quarantined or distrusts."""
