@@ -77,15 +77,15 @@ def write_image(
 def check_updatable(path: Path, image: int, size_bytes: int | None) -> tuple[Partition, Partition]:
     """Returns the boot and root partitions of an image that can be updated."""
     partitions = read_partitions(image)
-    boot, root = partitions.get(BOOT_LABEL), partitions.get(ROOT_LABEL)  # `sum` of one is its end.
+    boot, root = partitions.get(BOOT_LABEL), partitions.get(ROOT_LABEL)
     old_bytes = os.fstat(image).st_size
-    if boot is None or root is None or sum(boot) > root.offset_bytes:
+    if boot is None or root is None or _end(boot) > root.offset_bytes:
         raise VmError(
             f"cannot update {path}: it is not a raw Maxwell node image",
             code="MX2211",
             hint="check the file name; convert other formats with `qemu-img convert -O raw`",
         )
-    if any(sum(partition) > old_bytes for partition in partitions.values()):
+    if any(_end(partition) > old_bytes for partition in partitions.values()):
         raise VmError(
             f"cannot update {path}: the file is truncated",
             code="MX2211",
@@ -130,7 +130,7 @@ def update_image(
     old_bytes = os.fstat(image).st_size
     with atomic_output(path) as target:
         os.ftruncate(target, _round_up(size_bytes, MIB) if size_bytes else old_bytes)
-        kept = [(0, boot.offset_bytes), (sum(boot), root.offset_bytes), (sum(root), old_bytes)]
+        kept = [(0, boot.offset_bytes), (_end(boot), root.offset_bytes), (_end(root), old_bytes)]
         for start, end in kept:
             copy_range(image, start, end - start, target, start)
         copy_file(staging / _BOOT_FILE, target, boot.offset_bytes)
@@ -162,6 +162,10 @@ def _copy_boot_files(boot: Path, config: ConfigFiles, staging: Path) -> None:
         hint="the boot partition may be full or damaged",
         cwd=staging,
     )
+
+
+def _end(partition: Partition) -> int:
+    return partition.offset_bytes + partition.size_bytes
 
 
 def _round_up(value: int, unit: int) -> int:
