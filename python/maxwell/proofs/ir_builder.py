@@ -208,12 +208,8 @@ class Builder:
         """Appends elementwise functions to the step that produces `ref`, or adds a new step."""
         ref = replace(ref, stored=isinstance(fns[-1], FakeQuantise))
         first = fns[0]
-        if (
-            isinstance(first, FakeQuantise)
-            and ref.tensor == 0
-            and ref.sole
-            and self.flow.input_grid is None
-        ):
+        is_bare_input = ref.tensor == 0 and ref.sole and self.flow.input_grid is None
+        if isinstance(first, FakeQuantise) and is_bare_input:
             assert len(fns) == 1
             self.flow.input_grid = first.grid  # The node only quantises the model's input.
         elif ref.tensor > 0 and ref.sole:

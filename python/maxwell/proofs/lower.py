@@ -74,6 +74,7 @@ if TYPE_CHECKING:
     from maxwell.proofs.quantise import ElementwiseFn, Floats
 
 UNSET: Final = Requant((1,), 8, 0)  # A placeholder until the multipliers are chosen.
+_UNSCALED: Final = Requant((256,), 8, 0)  # Multiplying by 256 and shifting by 8 gives q = sum.
 
 FINE_BITS: Final = 24
 """Multiplier precision (that of float32) when there are no ONNX rounding thresholds to match."""
@@ -191,10 +192,10 @@ def _lower_step(
         # The calibrated range is zero. Its placeholder scale of 1 would inflate later bounds.
         step = replace(step, fns=[Clamp(0.0, 0.0), step.fns[-1]])
     grid = flow.grid_of(step.reads[0])
-    # An exact operation leaves all rounding to its table: multiplier 256 and shift 8 give q = sum.
+    # An exact operation leaves all rounding to its table. The float is the operation's `unit`.
     exact: tuple[Op, float] | None
     if isinstance(step.part, IdentityPart):
-        exact = Lookup(step.reads[0], Requant((256,), 8, 0)), grid.scale
+        exact = Lookup(step.reads[0], _UNSCALED), grid.scale
     else:
         exact = _exact_pool(step, grid.scale, ranges) or _exact_sum(flow, step, ranges)
     if exact is not None:
@@ -210,7 +211,7 @@ def _lower_step(
             result, unit = _lower_linear(step, grid.scale, ranges, unit, options, bits)
     reach = _q_range(result.op, ranges, result.weights)
     table = tables.get_or_add(step.fns, unit, reach, step.where)
-    return replace(result, op=_with_table(result.op, table))
+    return replace(result, op=replace(result.op, requant=replace(result.op.requant, table=table)))
 
 
 def _lower_pool(
@@ -318,7 +319,7 @@ def _exact_pool(step: Step, scale: float, ranges: Sequence[Pair]) -> tuple[AvgPo
     part = step.part
     if not isinstance(part, PoolPart):
         return None
-    op = AvgPool(step.reads[0], part.kernel, part.strides, part.pads, Requant((256,), 8, 0))
+    op = AvgPool(step.reads[0], part.kernel, part.strides, part.pads, _UNSCALED)
     low, high = _q_range(op, ranges, None)
     if high - low >= POOL_TABLE_MAX:
         return None
@@ -338,7 +339,7 @@ def _exact_sum(flow: Flow, step: Step, ranges: Sequence[Pair]) -> tuple[Add, flo
     if max(ratio.numerator, ratio.denominator) > POOL_TABLE_MAX:
         return None
     parts = ratio.numerator, ratio.denominator
-    op = Add(step.reads[0], step.reads[1], parts, Requant((256,), 8, 0))
+    op = Add(step.reads[0], step.reads[1], parts, _UNSCALED)
     low, high = _q_range(op, ranges, None)
     return None if high - low >= POOL_TABLE_MAX else (op, float(b) / ratio.denominator)
 
@@ -467,7 +468,3 @@ def _lower_add(
 def _q_range(op: Op, ranges: Sequence[Pair], weights: NDArray[np.int16] | None) -> Pair:
     bound = requant_bound(accumulator_bounds(op, ranges, weights), op.requant)
     return bound.q_lo, bound.q_hi
-
-
-def _with_table(op: Op, table: int) -> Op:
-    return replace(op, requant=replace(op.requant, table=table))

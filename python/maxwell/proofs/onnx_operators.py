@@ -35,7 +35,7 @@ from maxwell.proofs.quantise import Clamp, FakeQuantise, SmoothActivation
 
 if TYPE_CHECKING:
     from maxwell.proofs.ir_builder import Handler
-    from maxwell.proofs.model import Pair, Shape
+    from maxwell.proofs.model import Pair
     from maxwell.proofs.onnx_file import Node, OnnxGraph
 
 FLOAT_MAX: Final = 3.4028234663852886e38
@@ -227,14 +227,10 @@ def _reshape(b: Builder, node: Node) -> None:
     if not keeps_batch or any(size < 1 for size in rest) or prod(rest) != elements or not rest:
         raise node_error(
             node.label,
-            f"cannot reshape [N, {_format_shape(ref.shape)}] to {[int(s) for s in target]}",
+            f"cannot reshape [N, {', '.join(map(str, ref.shape))}] to {[int(s) for s in target]}",
             "leave the first (batch) axis unchanged",
         )
     b.bind(node, replace(ref, shape=tuple(rest)))
-
-
-def _format_shape(shape: Shape) -> str:
-    return ", ".join(map(str, shape))
 
 
 def _pool(b: Builder, node: Node) -> None:

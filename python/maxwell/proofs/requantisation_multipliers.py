@@ -83,16 +83,16 @@ def _intervals(
     upper = np.full_like(k, MULTIPLIER_MAX)
     # Solve the module's two inequalities for m where a reachable accumulator tests them. For k ≤ 0
     # the accumulators are negative, so the inequalities swap their roles.
-    above = (k > 0) & (at > 0) & (at <= bound)
-    lower[above] = -(-target[above] // at[above])
-    before = np.minimum(at - 1, bound)
-    below = (k > 0) & (before > 0)
-    upper[below] = -(-target[below] // before[below]) - 1
+    first = (k > 0) & (at > 0) & (at <= bound)  # Where the first inequality constrains m.
+    lower[first] = -(-target[first] // at[first])  # This rounds the quotient up.
+    before = np.minimum(at - 1, bound)  # The largest reachable accumulator below T_k.
+    second = (k > 0) & (before > 0)
+    upper[second] = -(-target[second] // before[second]) - 1
     under = np.minimum(1 - at, bound)  # |acc| just below the threshold, for k ≤ 0
-    above = (k <= 0) & (under > 0) & (1 - at <= bound)
-    lower[above] = np.maximum(1, -target[above] // under[above] + 1)
-    below = (k <= 0) & (at < 0) & (-at <= bound)
-    upper[below] = -target[below] // -at[below]
+    second = (k <= 0) & (under > 0) & (1 - at <= bound)
+    lower[second] = np.maximum(1, -target[second] // under[second] + 1)
+    first = (k <= 0) & (at < 0) & (-at <= bound)
+    upper[first] = -target[first] // -at[first]
     return lower, upper
 
 

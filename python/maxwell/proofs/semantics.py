@@ -65,10 +65,8 @@ def check_input(model: ProofModel, x: NDArray[np.integer]) -> NDArray[np.int16]:
     if x.dtype.kind not in "iu":
         raise ProofError(f"invalid input type {x.dtype}: expected integers", code="MX1705")
     if x.ndim != 1 + len(model.input_shape) or x.shape[1:] != model.input_shape:
-        raise ProofError(
-            f"invalid input shape {x.shape}: expected (batch, {_format_shape(model.input_shape)})",
-            code="MX1705",
-        )
+        sizes = ", ".join(map(str, model.input_shape))
+        raise ProofError(f"invalid input shape {x.shape}: expected (batch, {sizes})", code="MX1705")
     if not 1 <= len(x) <= BATCH_MAX:
         raise ProofError(f"invalid batch size {len(x)}: expected 1 to {BATCH_MAX:,}", code="MX1705")
     lo, hi = model.input_range
@@ -78,10 +76,6 @@ def check_input(model: ProofModel, x: NDArray[np.integer]) -> NDArray[np.int16]:
             code="MX1705",
         )
     return x.astype(np.int16)
-
-
-def _format_shape(shape: Sequence[int]) -> str:
-    return ", ".join(map(str, shape))
 
 
 def channel_axis(op: Op) -> int:

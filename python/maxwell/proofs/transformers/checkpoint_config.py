@@ -320,9 +320,8 @@ def parse_end_tokens(
         return ()
     default = {"eos_token_id": 50256 if config.family == "gpt2" else 2}
     stated = [source for source in sources if "eos_token_id" in source] or [default]
-    tokens = next(
-        filter(None, (as_list(source["eos_token_id"]) for source in stated)), as_list(None)
-    )
+    candidates = (as_list(source["eos_token_id"]) for source in stated)
+    tokens = next(filter(None, candidates), as_list(None))
     if any(type(token) is not int for token in tokens):
         problems.append("eos_token_id: expected an integer or a list of integers")
         return ()

@@ -37,10 +37,7 @@ from maxwell.proofs.transformers.manifest import (
     Architecture,
     Manifest,
 )
-from maxwell.proofs.transformers.native_backend import (
-    commit,
-    weight_sizes,
-)
+from maxwell.proofs.transformers.native_backend import commit, weight_sizes
 from maxwell.proofs.transformers.storage import StoredTransformer, cache_files, source_sha256
 from maxwell.proofs.weight_commitment_state import HidingCommitment, can_extend_lineage
 from maxwell.util.durability import sync_path
@@ -73,6 +70,7 @@ def register(
 
     check_security(security)
     hidden = None if openings is None else HidingCommitment.new(openings)
+    hiding = hidden is not None
     # Taken first, so that a checkpoint that changes during the import does not match later.
     fingerprint = _fingerprint(source)
     name = source_name(source)
@@ -80,10 +78,9 @@ def register(
     files = open_checkpoint(source)
     pinned = files.pinned_source if isinstance(files, HubFiles) else None
     try:
-        with store.staging(private=hidden is not None) as staging:
-            import_checkpoint(pinned or source, staging, progress, hiding=hidden is not None).save(
-                staging
-            )
+        with store.staging(private=hiding) as staging:
+            agreement = import_checkpoint(pinned or source, staging, progress, hiding=hiding)
+            agreement.save(staging)
             architecture = (staging / ARCHITECTURE_FILE).read_text()
             public = None if hidden is None else _hash_and_repair_unrounded(store, pinned or source)
             about = TransformerMetadata(
@@ -95,7 +92,7 @@ def register(
                 source_sha256=source_sha256(staging),
                 public_sha256=public,
                 directories=(),
-                hiding=hidden is not None,
+                hiding=hiding,
                 openings=openings or 0,
                 security=security,
             )

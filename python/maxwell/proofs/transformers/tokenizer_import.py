@@ -84,7 +84,7 @@ def import_tokenizer(
         return None
     notes = apply_settings(spec, kind, settings, lowercase=lowercase)
     original = _serialize(spec)
-    vocabulary, added = _load(original)
+    vocabulary, frame = _load(original)
     listed = None
     # Without a spare embedding the file can add nothing, and an offline cache may lack it.
     if saved is None or (
@@ -96,13 +96,13 @@ def import_tokenizer(
     if saved is None and kind == "GPT2Tokenizer":
         spec["post_processor"] = _post_processor(spec, settings)
     if (encoded := _serialize(spec)) != original:
-        vocabulary, added = _load(encoded)
-    largest = max((*vocabulary.values(), *added), default=0)
+        vocabulary, frame = _load(encoded)
+    largest = max((*vocabulary.values(), *frame), default=0)
     if largest >= config.vocabulary:
         problems.append(
             f"the tokenizer has token {largest}, but the model has only {config.vocabulary} tokens"
         )
-    ignored = _ignored_settings(settings, vocabulary, added)
+    ignored = _ignored_settings(settings, vocabulary, frame)
     is_bpe = "merges" in as_object(spec.get("model"))  # Transformers never cleans up BPE text.
     if settings.get("clean_up_tokenization_spaces") and config.family != "bert" and not is_bpe:
         ignored.append("clean_up_tokenization_spaces")
@@ -139,14 +139,14 @@ def _read_settings(files: CheckpointFiles) -> JsonObject:
 
 
 def _ignored_settings(
-    settings: JsonObject, vocabulary: dict[str, int], added: list[int]
+    settings: JsonObject, vocabulary: dict[str, int], frame: list[int]
 ) -> list[str]:
     named = named_tokens(settings)
     ignored = [name for name in unknown_tokenizer_settings(settings) if name not in named]
     # tokenizer.json overrides these flags in Transformers 5, but not in earlier versions.
     flags = [key for key in ("add_bos_token", "add_eos_token") if settings.get(key) is not None]
     wanted = [token_text(settings[key.removeprefix("add_")]) for key in flags if settings[key]]
-    if added != [vocabulary.get(str(token)) for token in wanted]:
+    if frame != [vocabulary.get(str(token)) for token in wanted]:
         ignored += flags
     return ignored
 
