@@ -212,11 +212,12 @@ def _shell_command(table: Table, key: str) -> str:
 
 
 def _grade_pattern(table: Table, key: str) -> str:
-    from maxwell.config.result_verifier_options import compile_grade_pattern
+    from maxwell.config.patterns import compile_capturing_pattern
 
     text = table.text(key, default="")
+    hint = r"capture the number in exactly one group, such as 'grade: (\S+)'"
     with table.collecting_at(key):
-        compile_grade_pattern(text, what=key)
+        compile_capturing_pattern(text, what=key, code="MX1006", hint=hint)
     return text
 
 

@@ -268,43 +268,15 @@ def _baseline_option(options: Mapping[str, object], *, what: str) -> str | None:
 
 
 def _compile(pattern: object, *, what: str) -> regex.Pattern[str]:
+    from maxwell.config.patterns import compile_capturing_pattern
+
     if not isinstance(pattern, str) or len(pattern) > LINE_BYTES_MAX:
         raise ConfigError(f"{what}: pattern: expected a string of at most 4 KiB", code="MX1012")
     hint = (
         "capture the number in exactly one group, use (?:…) for other groups, and use single "
         "quotes in TOML to keep backslashes: pattern = 'wirelen = ([0-9]+)'"
     )
-    return compile_number_pattern(pattern, what=what, code="MX1012", hint=hint)
-
-
-def compile_grade_pattern(text: str, *, what: str) -> regex.Pattern[str]:
-    """Compiles the pattern of `--grade`, or raises `ConfigError` with MX1006."""
-    hint = r"capture the number in exactly one group, such as 'grade: (\S+)'"
-    return compile_number_pattern(text, what=what, code="MX1006", hint=hint)
-
-
-def compile_number_pattern(text: str, *, what: str, code: str, hint: str) -> regex.Pattern[str]:
-    """Compiles a regular expression whose only group captures a number.
-
-    Raises:
-        ConfigError: with `code` and `hint`.
-    """
-    import regex
-
-    from maxwell.config.pattern_size import check_pattern_size
-
-    if len(text) > LINE_BYTES_MAX:
-        raise ConfigError(f"{what}: the pattern is longer than 4 KiB", code=code)
-    try:
-        check_pattern_size(text)
-        pattern = regex.compile(text)
-    except (regex.error, RecursionError, OverflowError, ValueError, KeyError) as error:
-        message = f"{what}: invalid pattern {text[:80]!r}: {error}"
-        raise ConfigError(message, code=code, hint=hint) from error
-    if pattern.groups != 1:
-        message = f"{what}: pattern has {pattern.groups} capture groups: {text[:80]!r}"
-        raise ConfigError(message, code=code, hint=hint)
-    return pattern
+    return compile_capturing_pattern(pattern, what=what, code="MX1012", hint=hint)
 
 
 def parse_decimal(text: str) -> Fraction | None:

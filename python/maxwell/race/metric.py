@@ -7,7 +7,7 @@ import re
 from collections import defaultdict
 from typing import TYPE_CHECKING, Final
 
-from maxwell.config.result_verifier_options import compile_number_pattern
+from maxwell.config.patterns import compile_capturing_pattern
 from maxwell.errors import ConfigError
 from maxwell.market.line_splitter import LineSplitter
 from maxwell.market.printed_numbers import (
@@ -42,7 +42,7 @@ def compile_pattern(text: str, *, what: str) -> regex.Pattern[str]:
         ConfigError: MX1070.
     """
     hint = r"capture the number in exactly one group, such as 'loss=(\S+)'"
-    return compile_number_pattern(text, what=what, code="MX1070", hint=hint)
+    return compile_capturing_pattern(text, what=what, code="MX1070", hint=hint)
 
 
 class MetricReader:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
-from maxwell.config.result_verifier_options import compile_grade_pattern
+from maxwell.config.patterns import compile_capturing_pattern
 from maxwell.market import printed_numbers
 from maxwell.market.line_splitter import LineSplitter
 
@@ -27,7 +27,7 @@ class GradeReader:
     """Finds the last finite number that a pattern captures, in bounded memory."""
 
     def __init__(self, pattern: str) -> None:
-        self._pattern = compile_grade_pattern(pattern, what="grade")
+        self._pattern = compile_capturing_pattern(pattern, what="grade", code="MX1006")
         self._splitter = LineSplitter(LINE_BYTES_MAX)
         self._grade: float | None = None
         self._has_timed_out = False

@@ -1,7 +1,7 @@
-"""Measures a user's regular expression before `regex` compiles it.
+"""Compiles a user's regular expression, after measuring it.
 
-That library copies the body of a repetition once for each required match, and has no limit of its
-own, so 30 characters can take gigabytes. Only its private parser reads its whole syntax.
+`regex` copies the body of a repetition once for each required match, and has no limit of its own,
+so 30 characters can take gigabytes. Only its private parser reads its whole syntax.
 """
 
 # ruff: noqa: ANN401 - the parser has no type information
@@ -13,6 +13,9 @@ from typing import Any, Final, cast
 
 import regex
 
+from maxwell.errors import ConfigError
+
+_LENGTH_MAX: Final = 4_096
 PARTS_MAX: Final = 100_000
 """Each takes up to about 500 bytes."""
 _FOLDED_SET_PARTS: Final = 300
@@ -21,10 +24,23 @@ _FOLDED_SET_PARTS: Final = 300
 _core: Final[Any] = import_module("regex._regex_core")
 
 
-def check_pattern_size(text: str) -> None:
-    """Raises `regex.error` if a pattern is invalid, recursive or too large once it is expanded."""
-    if _parts(_parse(text)) > PARTS_MAX:
-        raise regex.error(f"its repetitions expand to more than {PARTS_MAX:,} parts")
+def compile_capturing_pattern(
+    text: str, *, what: str, code: str, hint: str | None = None
+) -> regex.Pattern[str]:
+    """Compiles a pattern with exactly one group, or raises `ConfigError` with `code` and `hint`."""
+    if len(text) > _LENGTH_MAX:
+        raise ConfigError(f"{what}: the pattern is longer than 4 KiB", code=code)
+    try:
+        if _parts(_parse(text)) > PARTS_MAX:
+            raise regex.error(f"its repetitions expand to more than {PARTS_MAX:,} parts")
+        pattern = regex.compile(text)
+    except (regex.error, RecursionError, OverflowError, ValueError, KeyError) as error:
+        message = f"{what}: invalid pattern {text[:80]!r}: {error}"
+        raise ConfigError(message, code=code, hint=hint) from error
+    if pattern.groups != 1:
+        message = f"{what}: pattern has {pattern.groups} capture groups: {text[:80]!r}"
+        raise ConfigError(message, code=code, hint=hint)
+    return pattern
 
 
 def _parse(text: str) -> Any:

@@ -1,13 +1,16 @@
 """A pattern is refused before compiling it would take much memory."""
 
+from functools import partial
 from random import Random
 
 import pytest
 import regex
 
-from maxwell.config.result_verifier_options import compile_grade_pattern
+from maxwell.config.patterns import compile_capturing_pattern
 from maxwell.errors import ConfigError
 from maxwell.race.metric import compile_pattern
+
+compile_grade_pattern = partial(compile_capturing_pattern, code="MX1006")
 
 
 @pytest.mark.parametrize("compile_text", [compile_grade_pattern, compile_pattern])
