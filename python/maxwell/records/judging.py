@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 import msgspec
 from msgspec.structs import replace
@@ -27,6 +27,11 @@ of zero has no reply for.
 NOT_SCORED: Final = 75
 """The exit code, `EX_TEMPFAIL`, with which a batch's command or judge reports an error."""
 CLEAN_EXIT: Final = ExitStatus("finished", "exited", "exited", 0)
+NO_CAPTURES: Final[dict[str, Any]] = {"grade": None}
+"""*Captures* are the values that options read from a judge's output. They need a verdict.
+
+They are fields of `Judging`, `Judgement` and `TaskAttempt`, which have these values without one.
+"""
 
 
 class Judging(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -52,7 +57,6 @@ class Judging(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The last finite number that `--grade` matched in the output of a judge with a verdict."""
     lacks_grade: bool = False
     """Whether the judge exited with 0, but has no verdict because `--grade` matched no number."""
-
     crash: str = ""
     """The judge's error, such as `KeyError`, if it rejected the work by crashing."""
 
@@ -60,9 +64,13 @@ class Judging(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def is_accepted(self) -> bool:
         return self.has_verdict and not self.exit_code
 
+    @property
+    def captures(self) -> dict[str, Any]:
+        return {name: getattr(self, name) for name in NO_CAPTURES}
+
     def without_verdict(self) -> Judging:
         """Discards all that the judge has found."""
-        return replace(self, has_verdict=False, exit_code=None, grade=None, crash="")
+        return replace(self, has_verdict=False, exit_code=None, crash="", **NO_CAPTURES)
 
 
 class Judgement(msgspec.Struct, frozen=True, omit_defaults=True):

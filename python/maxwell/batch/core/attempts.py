@@ -25,6 +25,7 @@ from maxwell.records.exit_status import ExitStatus
 from maxwell.records.judge_rules import needs_judge
 from maxwell.records.judging import (
     CLEAN_EXIT,
+    NO_CAPTURES,
     NO_JUDGE_COST,
     NOT_SCORED,
     AttemptWork,
@@ -299,7 +300,7 @@ def _judgement_in(attempt: TaskAttempt) -> Judgement:
 
 def _with_judgement(attempt: TaskAttempt, judgement: Judgement) -> TaskAttempt:
     if judgement.verdict == "interrupted":
-        judgement = replace(judgement, grade=None)
+        judgement = replace(judgement, **NO_CAPTURES)
     return replace(attempt, **asdict(judgement))
 
 

@@ -53,14 +53,20 @@ def judgement_of(template: BatchTemplate, exited: Process | None, problem: str =
     if exited is None:
         reason = problem or "it could not be started"
         return Judgement("interrupted", "start_failed", reason[:_REASON_LENGTH_MAX])
-    grade = exited.judging.grade if exited.judging else None
+    captures = exited.judging.captures if exited.judging else {}
     if (failure := failure_of(template, exited)) is None:
-        return Judgement("solved", exit_code=exited.exit_code, grade=grade)
+        return Judgement("solved", exit_code=exited.exit_code, **captures)
     verdict = "unsolved" if had_fair_chance(template.config, exited) else "interrupted"
-    reason = failure.reason[:_REASON_LENGTH_MAX]
-    obstacle = obstacle_of(template.config, exited)
-    error, file = exited.error or "", exited.missing_file or ""
-    return Judgement(verdict, failure.cause, reason, exited.exit_code, obstacle, grade, error, file)
+    return Judgement(
+        verdict,
+        cause=failure.cause,
+        reason=failure.reason[:_REASON_LENGTH_MAX],
+        exit_code=exited.exit_code,
+        obstacle=obstacle_of(template.config, exited),
+        error=exited.error or "",
+        missing_file=exited.missing_file or "",
+        **captures,
+    )
 
 
 def hindrance_of(template: BatchTemplate, exited: Process, command: ExitStatus) -> Judgement | None:

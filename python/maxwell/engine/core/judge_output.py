@@ -1,4 +1,4 @@
-"""Summarises a judge's output as it arrives, for its grade and to notice a repeated error."""
+"""Summarises a judge's output as it arrives, for its captures and to notice a repeated error."""
 
 from __future__ import annotations
 
@@ -29,12 +29,7 @@ _PYTHON_FRAMES: Final = re.compile(
 
 
 class JudgeOutput:
-    """The end of the output, and a digest of all of it except for `directories` and durations.
-
-    Attributes:
-        end: the last bytes of the output.
-        grade_reader: reads the output if there is a `grade_pattern`.
-    """
+    """The `end` of the output, and a digest of all of it except for `directories` and durations."""
 
     def __init__(self, directories: Iterable[Path | str], grade_pattern: str = "") -> None:
         paths = {os.fsencode(directory) for directory in directories}
@@ -43,11 +38,11 @@ class JudgeOutput:
         self._hash = hashlib.sha256()
         self._open_line = b""
         self.end = b""
-        self.grade_reader: GradeReader | None = None
+        self._grade_reader: GradeReader | None = None
         if grade_pattern:
             from maxwell.engine.core import grade_reader
 
-            self.grade_reader = grade_reader.GradeReader(grade_pattern)
+            self._grade_reader = grade_reader.GradeReader(grade_pattern)
 
     @classmethod
     def of(cls, job: AssignedJob) -> Self:
@@ -55,8 +50,8 @@ class JudgeOutput:
         return cls(filter(None, (job.folder, job.guest_folder, job.judge_folder)), job.grade)
 
     def add(self, data: bytes) -> None:
-        if self.grade_reader is not None:
-            self.grade_reader.add(data)
+        if self._grade_reader is not None:
+            self._grade_reader.add(data)
         self.end = (self.end + data)[-END_BYTES_MAX:]
         pending = self._open_line + data
         end = pending.rfind(b"\n") + 1
@@ -64,6 +59,14 @@ class JudgeOutput:
             end = len(pending)
         self._hash.update(self._normalized(pending[:end]))
         self._open_line = pending[end:]
+
+    def finish(self) -> dict[str, object]:
+        """Ends the output, and returns the captures that the job's options ask for."""
+        return {} if self._grade_reader is None else {"grade": self._grade_reader.finish()}
+
+    def warnings(self) -> list[str]:
+        """Says why the captures may not be those that the judge meant."""
+        return [] if self._grade_reader is None else self._grade_reader.warnings()
 
     def tail(self) -> str:
         """Returns the end of the output as one printable line, with a traceback's last frame."""

@@ -45,7 +45,7 @@ from maxwell.records import judge_rules as rules
 from maxwell.records.exit_policy import ExitFacts, after_exit
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.function_command import requires_grade
-from maxwell.records.judging import Judging
+from maxwell.records.judging import NO_CAPTURES, Judging
 
 if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
@@ -116,7 +116,7 @@ def judging_of(entry: ProcessEntry) -> Judging | None:
         answer_digest=state.answer_digest,
         has_verdict=state.has_verdict,
         had_setback=found.had_setback and not (state.has_verdict or found.reached_limit),
-        grade=found.grade if state.has_verdict else None,
+        **({} if state.has_verdict else NO_CAPTURES),
     )
     if state.output is None or judging.is_accepted:
         return judging
@@ -261,7 +261,10 @@ def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) 
 
 def _findings(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) -> Judging:
     """Returns what a judge's exit shows, whether or not it is a verdict."""
-    found = Judging(command=command, exit_code=judge.exit_code, grade=_read_grade(entry))
+    found = Judging(command=command, exit_code=judge.exit_code)
+    if (output := entry.judge.output) is not None:
+        found = replace(found, **output.finish())
+        entry.warnings.extend(output.warnings())
     if rules.has_accepted(judge) and requires_grade(entry.config.grade) and found.grade is None:
         return replace(found, lacks_grade=True)
     if not entry.is_batch_job:
@@ -293,16 +296,6 @@ def _verdict_status(
     if not entry.is_batch_job or entry.judge.output is None or is_commands_failure:
         return status
     return _with_judges_error(entry, status, entry.judge.output.end)
-
-
-def _read_grade(entry: ProcessEntry) -> float | None:
-    """Ends the search of the judge's output, and adds its warnings to the job's."""
-    output = entry.judge.output
-    if output is None or output.grade_reader is None:
-        return None
-    grade = output.grade_reader.finish()
-    entry.warnings.extend(output.grade_reader.warnings())
-    return grade
 
 
 def _reached_limit(entry: ProcessEntry, judge: ExitStatus) -> str:

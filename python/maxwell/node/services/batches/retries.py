@@ -226,8 +226,7 @@ def _code_change(record: BatchRecord, request: Submit) -> CodeChange:
 
 def judge_digest(config: JobRequest) -> str:
     """Returns the value of `BatchRecord.judge_digest`."""
-    text = f"{config.judge}\0{config.grade}" if config.grade else config.judge
-    return hashlib.sha256(text.encode()).hexdigest()
+    return hashlib.sha256("\0".join(config.judge_terms).encode()).hexdigest()
 
 
 def paused_by_owner(name: str) -> GrantError:
