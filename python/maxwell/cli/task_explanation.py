@@ -6,7 +6,6 @@ from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from maxwell.batch.views.attempt_verdicts import verdict_lines, with_limit_verdict
 from maxwell.batch.views.task_summary import TaskFacts, summary_lines
 from maxwell.cli.ui.advised_commands import with_node
 from maxwell.config.batches import split_member_name
@@ -19,6 +18,11 @@ if TYPE_CHECKING:
     from maxwell.batch.runs.readers import ProcessReader
     from maxwell.records.api.models import Process
     from maxwell.records.task_results import Task
+
+_LENGTH_MAX: Final = 200_000
+"""A summary shows only a few lines from the ends of each output."""
+_NEW_CALLS_MAX: Final = 32
+"""Only concurrent calls can end before the first one that differs."""
 
 
 def own_task(job: ProcessReader, status: Process) -> Task | None:
@@ -34,21 +38,6 @@ def own_task(job: ProcessReader, status: Process) -> Task | None:
         return None
     is_own = status.pid in task.result.pids or task.result.outcome == "active"
     return task if is_own else None
-
-
-def with_verdicts(text: str, status: Process, task: Task | None) -> str:
-    """Adds the verdict on each attempt, or the job's grade, to the node's explanation."""
-    if task is not None and (lines := verdict_lines(task.result)):
-        return "\n".join([with_limit_verdict(text, status, task.result), *lines, ""])
-    if not status.judging or status.judging.grade is None:
-        return text
-    return f"{text}\nits grade is {status.judging.grade:g}\n"
-
-
-_LENGTH_MAX: Final = 200_000
-"""A summary shows only a few lines from the ends of each output."""
-_NEW_CALLS_MAX: Final = 32
-"""Only concurrent calls can end before the first one that differs."""
 
 
 def task_facts(job: ProcessReader, status: Process, task: Task) -> TaskFacts | None:

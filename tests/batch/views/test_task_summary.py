@@ -17,10 +17,11 @@ WRONG = TaskAttempt(number=1, verdict="unsolved", work=AttemptWork())
 ENDED = replace(JOB, name="eval-1", outcome="finished", models=(), warnings=())
 
 
-def summary(outputs, *history, values=None, job=ENDED, **result):
+def summary(outputs, *history, values=None, job=ENDED, has_judge=True, **result):
     result = TaskResult(**{"outcome": "failed", "history": history} | result)
     task = Task(index=1, name="eval-1", values=values or {"id": "a"}, result=result)
-    facts = TaskFacts(batch(has_judge=True), job, task, result.deciding_attempt, outputs)
+    status = batch(has_judge=has_judge, has_exact_values=True)
+    facts = TaskFacts(status, job, task, result.deciding_attempt, outputs)
     return summary_lines(facts, state="eval-1: running", width=60)
 
 
@@ -38,6 +39,12 @@ def test_wrong_answer_hides_the_errors_of_a_clean_exit():
         "  judge     expected 42",
         "  cost      0.000063 USD for 2 model calls, and about 2.00 J",
     ]
+
+
+def test_task_without_a_judge_is_not_called_solved():
+    attempt = replace(WRONG, verdict="solved")
+    lines = summary(TaskOutputs(job="41\n"), attempt, outcome="succeeded", has_judge=False)
+    assert lines[0] == "eval-1: succeeded (not judged)"
 
 
 def test_unscored_task_shows_the_end_of_its_errors_and_the_providers():

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from maxwell.records.api.models import BatchProgress
 
 _SCORES: Final = ("solved", "unsolved", "unscored")
+SUCCEEDED_UNJUDGED: Final = "succeeded (not judged)"
 
 
 def run_counts(progress: BatchProgress) -> dict[str, int]:
@@ -47,7 +48,7 @@ def is_unjudged(progress: BatchProgress) -> bool:
 
 def solved_text(count: int, *, is_unjudged: bool) -> str:
     """An exit code of 0 must not pass for a right answer."""
-    return f"{count:,} succeeded (not judged)" if is_unjudged and count else f"{count:,} solved"
+    return f"{count:,} {SUCCEEDED_UNJUDGED}" if is_unjudged and count else f"{count:,} solved"
 
 
 def score_notes(progress: BatchProgress) -> list[str]:

@@ -7,10 +7,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from rich.cells import chop_cells
 
-from maxwell.batch.views.attempt_verdicts import verdict_label
+from maxwell.batch.views.attempt_verdicts import score_label, verdict_label
 from maxwell.records.api.batch_progress import progress_of
 from maxwell.records.api.task_outputs import has_judge, was_judged
-from maxwell.records.grades import task_grade
 from maxwell.records.model_bill import total
 from maxwell.units import format_cost, format_count
 from maxwell.util.printable_text import escaped
@@ -128,10 +127,7 @@ def summary_lines(facts: TaskFacts, *, state: str, width: int) -> list[str]:
 
 def _verdict(facts: TaskFacts) -> str:
     result = facts.task.result
-    title = f"{facts.job.name}: {result.score}"
-    floor, grade = progress_of(facts.batch).grade_floor, task_grade(result)
-    if floor is not None and grade is not None:
-        title += f" with grade {grade.value(floor):g}"
+    title = f"{facts.job.name}: {score_label(result, progress_of(facts.batch))}"
     if result.is_solved_by_extra_try:
         title += " by an extra try"
     if result.outcome in {"queued", "active"}:

@@ -161,8 +161,9 @@ def command(
 
 
 def _explain_job(job: ProcessReader, *, json: bool, is_verbose: bool) -> None:
+    from maxwell.batch.views.attempt_verdicts import with_verdicts
     from maxwell.batch.views.scores import judge_error_text
-    from maxwell.cli.task_explanation import own_task, task_facts, task_summary, with_verdicts
+    from maxwell.cli.task_explanation import own_task, task_facts, task_summary
     from maxwell.cli.ui.process_notices import shown_comparison, summary_lines
     from maxwell.records.api.sandbox_label import without_token
 
