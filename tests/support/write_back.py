@@ -117,7 +117,6 @@ class ArchiveRow(Row):
 class Carry(ArchiveRow):
     name = "carry"
     _vm = None
-    _is_confined = False
 
     def start(self) -> None:
         (self.root / "state").mkdir()
@@ -143,13 +142,8 @@ class Carry(ArchiveRow):
             JOB,
             self._vm,
             patterns=self._patterns,
-            is_confined=self._is_confined,
         ).warnings
         return "\n".join(warnings)
-
-
-class ConfinedCarry(Carry):
-    name, _is_confined = "confined-carry", True
 
 
 class ClusterVm(Carry):

@@ -307,11 +307,11 @@ def test_hard_links(start):
 
 
 @pytest.mark.parametrize("path", [".git/config", "d/.GIT/config"])
-def test_git_directories_are_protected_from_vms(start, path):
+def test_git_directories_are_protected(start, path):
     row = start("mkdir .git; echo > .git/config")
     before = read_tree(row.home)
     report = run(row, f"mkdir -p {os.path.dirname(path)}; put {path} job")
-    if row.name in {"module", "carry"}:
+    if row.name == "module":
         assert ((row.home / path).read_text(), report) == ("job", "")
     else:
         assert read_tree(row.home) == before

@@ -7,7 +7,7 @@ import pytest
 
 from support.git import COMMIT, shell
 from support.vm_files import read_tree, write_tree
-from support.write_back import Carry, ClusterVm, ConfinedCarry, LocalVm, Upload
+from support.write_back import Carry, ClusterVm, LocalVm, Upload
 
 IGNORE = {".maxwellignore": "build/\n*.pyc\n.env\n*.log\n!keep.log\n"}
 EXCLUDED = {
@@ -17,7 +17,7 @@ EXCLUDED = {
 }
 
 
-@pytest.fixture(params=[LocalVm, ClusterVm, ConfinedCarry, Upload], ids=lambda row: row.name)
+@pytest.fixture(params=[LocalVm, ClusterVm, Carry, Upload], ids=lambda row: row.name)
 def start(request, tmp_path):
     with ExitStack() as stack:
 
@@ -188,7 +188,7 @@ def test_refused_git_directory_is_reported_without_its_content(start):
     assert "worktrees/" not in report
 
 
-@pytest.mark.parametrize("start", [Carry, ConfinedCarry], indirect=True)
+@pytest.mark.parametrize("start", [Carry], indirect=True)
 @pytest.mark.parametrize("meanwhile", [":", "git pack-refs", "git commit -qm user --allow-empty"])
 def test_packed_refs_replace_only_the_refs_that_they_contain(start, meanwhile):
     row = start({}, f"git init -q; {COMMIT}; git branch old; git branch a/b; git tag v1")
@@ -201,8 +201,13 @@ def test_packed_refs_replace_only_the_refs_that_they_contain(start, meanwhile):
 
 
 @pytest.mark.parametrize("start", [Carry], indirect=True)
-def test_unconfined_command_returns_everything_in_git(start):
+def test_carried_command_returns_history_but_nothing_that_git_runs(start):
     row = start({}, "git init -q")
-    script = f"git config core.splitIndex true; {COMMIT}; mkdir .git/annex; touch .git/annex/x"
-    assert run(row, f"{script}; mkdir -p d/.git; echo job > d/.git/config") == ""
-    shell(row.home, f"diff -r . {row.work}")
+    hook, annexed = ".git/hooks/post-commit", ".git/annex/objects/ab/key"
+    script = f"{COMMIT}; git config core.fsmonitor 'touch ran; false'; "
+    script += f"echo touch ran > {hook}; chmod +x {hook}; "
+    report = run(row, f"{script} mkdir -p {os.path.dirname(annexed)}; echo data > {annexed}")
+    shell(row.home, "git status; git commit -qm user --allow-empty")
+    assert not (row.home / "ran").exists()
+    assert shell(row.home, f"git log --format=%s; cat {annexed}") == "user\nfirst\ndata\n"
+    assert "'.git/config'" in report

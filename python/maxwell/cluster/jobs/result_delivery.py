@@ -39,7 +39,6 @@ from maxwell.cluster.jobs.workdir_transfer import (
     undelivered_path,
 )
 from maxwell.config.exclusions import requested_patterns
-from maxwell.config.job_rules import is_enabled
 from maxwell.errors import MaxwellError
 from maxwell.node.async_tasks import spawn
 from maxwell.node.storage.uploads import InsufficientStorage, UploadStore
@@ -246,7 +245,6 @@ class ResultDelivery:
             row.name,
             row.vm,
             patterns=requested_patterns(_process(row)),
-            is_confined=is_enabled(_process(row), "confine"),
             is_task=row.is_task,
             task_directory=row.task_directory,
         )

@@ -345,7 +345,6 @@ class JobDirectories:
         vm: VmJob | None = None,
         *,
         patterns: tuple[str, ...] = (),
-        is_confined: bool = False,
         is_task: bool = False,
         task_directory: TaskDirectory | None = None,
         store: UploadStore | None = None,
@@ -359,7 +358,6 @@ class JobDirectories:
             job: the job's name, which is appended to the names of conflicting files.
             vm: applies the rules for a VM, whose deletions and symlinks are written back too.
             patterns: the exclusion patterns with which the directory was archived.
-            is_confined: protects git's settings and ignore files, as for a VM.
             is_task: makes a conflict an error, and replaces the files of its earlier attempts.
             task_directory: is locked, so that no other run renames it while files are written.
             store: has the archive of changes, if the node's own store had no room.
@@ -381,7 +379,7 @@ class JobDirectories:
             _claim_for_results(claims, directory, task_directory)
             policy = Policy(
                 file_name(job),
-                guards_settings=is_confined or vm is not None,
+                guards_settings=True,
                 applies_deletions=vm is not None and not vm.has_unsaved_files,
                 allows_outside_links=vm is not None,
                 reuses_conflict_copies=True,

@@ -14,10 +14,11 @@ _SIGNATURES: Final = (("HEAD", "objects", "refs"), ("HEAD", "commondir"))
 SIGNATURE_NAMES: Final = {name.lower(): name for names in _SIGNATURES for name in names}
 _HISTORY: Final = {
     stat.S_IFDIR: r"""(?x) objects(/([0-9a-f]{2}|pack|info|info/commit-graphs))?
-        | (refs|logs/refs|lfs/objects)(/.+)? | logs | lfs | reftable | info""",
+        | (refs|logs/refs|(lfs|annex)/objects)(/.+)? | logs | lfs | annex | reftable | info""",
     stat.S_IFREG: r"""(?x) ((ORIG|FETCH|MERGE|REVERT|CHERRY_PICK)_)?HEAD | AUTO_MERGE
         | COMMIT_EDITMSG | MERGE_(MSG|MODE) | SQUASH_MSG | index | packed-refs | shallow | info/refs
-        | (refs|logs/refs|lfs/objects)/.+ | logs/HEAD | reftable/(tables\.list|[0-9a-fx-]+\.ref)
+        | (refs|logs/refs|(lfs|annex)/objects)/.+ | logs/HEAD
+        | reftable/(tables\.list|[0-9a-fx-]+\.ref)
         | objects/([0-9a-f]{2}|pack|info/commit-graphs)/[\w.-]+
         | objects/info/(packs|commit-graph)""",
 }
