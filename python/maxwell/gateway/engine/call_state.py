@@ -95,7 +95,6 @@ class Call:
         self.predates_blocker = False
 
     def waited_ns(self, now_ns: int) -> int:
-        """Returns the time since the call was first considered."""
         return 0 if self.ticket is None else now_ns - self.considered_ns
 
     def unconfirmed_cost(self, now_ns: int) -> Amount:
@@ -142,7 +141,6 @@ class CallTable:
         return [*self.waiting.values(), *self.postponed.values(), *self.rate_limited.values()]
 
     def move(self, call: Call, phase: Phase) -> None:
-        """Takes a call to its next phase."""
         assert phase in _NEXT_PHASES[call.phase], f"BUG: {call.phase.name} call became {phase.name}"
         source, target = self._indexes.get(call.phase), self._indexes.get(phase)
         call.phase = phase

@@ -10,6 +10,13 @@
 A worker sends `Reserve` before each call and `Settle` after it. `CallAdmission` decides on the
 reservation, and its reply is delayed until the `PurseOwner` has stored it. A purse is a budget:
 number 0 is the job's, and the others are sub-budgets that the program has split off.
+
+`serve` drives each call. `_handle_message` queues it, `_decide` reserves its funds and puts the
+reply in `_delayed_replies`, and `_release_committed` sends that reply. Until then the provider has
+seen nothing, so `_take_back` and `_drop_waiting` can undo the reservation free of charge. After
+that, a call that its worker never settles is charged its reservation by `_charge_unfinished`.
+
+A job ends through `stop` and then `close`. If the whole node is stopping, `drain` comes first.
 """
 
 from __future__ import annotations
@@ -120,7 +127,6 @@ class Gateway:
         urgency_millis: The job's urgency, which shortens the wait for a flex tier.
 
     Attributes:
-        calls: The calls that are waiting or in flight.
         flex_waits: The IDs of the calls that wait for a flex tier, in flight or after a refusal.
         conversations: What a new worker needs to continue the conversations.
         replay: The job's recordings. Set it before `start`.
@@ -129,7 +135,6 @@ class Gateway:
         socket_path: Unix socket for programs without network access.
         key: API key that is valid only for this budget.
         owner_keys: The keys of a sandbox's job; see `set_owner_keys`.
-        providers: Names of the configured providers.
         warnings: Tariff entries and limits that conflict or may have no effect.
         failure: The error if a worker could not be spawned.
     """
@@ -333,17 +338,14 @@ class Gateway:
 
     @property
     def in_flight(self) -> int:
-        """Number of reserved calls that are not yet settled."""
         return len(self.calls.in_flight)
 
     @property
     def awaits_commit(self) -> bool:
-        """Whether a call is waiting for its reservation to be persisted."""
         return bool(self._delayed_replies)
 
     @property
     def is_stopping(self) -> bool:
-        """Whether calls are still in flight after `stop`."""
         return self._close_by is not None and bool(self.calls.in_flight)
 
     @property
@@ -363,7 +365,6 @@ class Gateway:
             self._handle_message(message)
 
     def serve(self) -> None:
-        """Calls `read_inbox`, and retries the calls that are waiting."""
         if self.inbox:
             self.read_inbox()
         self._serve_waiting()
@@ -372,7 +373,7 @@ class Gateway:
     def drain(self) -> None:
         """Fails unsent calls from now on, with an error that clients retry. Call it repeatedly.
 
-        Clients stay connected. A cut trial is paid for, so it is still sent again.
+        Clients stay connected. A trial whose reply was cut is paid for, so its repeat is sent.
         """
         self._is_draining = True
         now_ns = self.process.clock.monotonic_ns()
@@ -406,6 +407,7 @@ class Gateway:
         Args:
             reads_replies: whether the calls that a provider bills anyway run to their end.
         """
+        # A repeated call acts only if it newly cancels the replies in flight.
         if self._close_by is None or not (reads_replies or self._is_cancelled):
             self._close_by = self.process.clock.monotonic_s() + _CLOSE_S_MAX
             self._drop_waiting()
@@ -438,7 +440,6 @@ class Gateway:
             self.process.remove(self.number)
             self.number = NO_JOB
         for number in [number for number in self._purses if number]:
-            # Return unspent sub-budgets to the run.
             self._purses.pop(number).close()
         self._sub_budget_keys.clear()
         if self.listener is not None:
@@ -449,7 +450,6 @@ class Gateway:
         return self._bill.models()
 
     def bill(self) -> list[ModelBill]:
-        """Returns the per-model bills so far."""
         return self._bill.models()
 
     def _charge_unfinished(self, error: str = "") -> None:
@@ -711,7 +711,7 @@ class Gateway:
                 self._delayed_replies.append(reply)
 
     def _resume(self, call: Call) -> None:
-        """Decides at once, because the next turn depends on whether this call starts."""
+        """Decides on a call whose rate-limit turn has come. The next turn depends on the result."""
         if self.calls.resume(call):
             self._decide()
             self._serve_waiting()
@@ -729,7 +729,6 @@ class Gateway:
         self._release_committed()
 
     def _release_committed(self) -> None:
-        """Sends the replies for persisted reservations."""
         if self._delayed_replies and self._owner.is_committed():
             for reply in self._delayed_replies:
                 if (call := self._reserved_call(reply)) is not None:

@@ -2,6 +2,10 @@
 
 The files are JSON (often with comments), TOML or YAML. One tolerant scanner reads them all, since
 a syntax error must not hide a key, and masking needs each value's position.
+
+The scanner finds each `NAME:` or `NAME=` with `_NAME`, and reads what follows with `_VALUE`. It
+reports secrets, which are provider variables or a file's `secrets`, and routes, which only choose
+where calls go. `PREFERRED_SETTINGS` is a separate test, for settings that no variable overrides.
 """
 
 from __future__ import annotations
@@ -123,11 +127,12 @@ def find_settings(text: str, file: SettingsFile, servers: Container[str] = ()) -
     """Yields the provider settings in a file's text, in order and in linear time.
 
     This includes assignments inside strings, such as an MCP server's arguments, and in comments.
+    `servers` has the variables of the user's own model servers; see `server_variables`.
     """
     names = list(_NAME.finditer(text))
     variables = {match["name"]: _variable(match["name"], file) for match in names}
     providers = provider_variables(variables.values(), servers)
-    end = 0
+    end = 0  # A name before the end of the last value is a part of that value.
     for match in names:
         name = match["name"]
         is_secret = variables[name] in providers or name in file.secrets
@@ -137,7 +142,7 @@ def find_settings(text: str, file: SettingsFile, servers: Container[str] = ()) -
         value = _VALUE.match(text, match.end())
         # Inside a JSON string, the next double quote ends the string and does not open a value.
         is_in_string = ".json" in file.path and text[match.end("name")] != '"'
-        if not value or (value.lastindex == 1 and is_in_string):
+        if not value or (value.lastindex == 1 and is_in_string):  # Group 1 is a "VALUE".
             continue
         start, end = value.span(value.lastindex or 0)
         if not _HARMLESS.fullmatch(text, start, end):

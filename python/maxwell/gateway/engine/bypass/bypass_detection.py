@@ -1,4 +1,8 @@
-"""Detects provider keys and `.env` files that let a program bypass the model gateway."""
+"""Detects provider keys and `.env` files that let a program bypass the model gateway.
+
+`bypass_warnings` is the check for a command without a dollar limit. It combines two parts that
+other modules use too: `is_provider_key` knows keys by their names, and `env_files` finds the files.
+"""
 
 from __future__ import annotations
 
@@ -104,6 +108,7 @@ def is_provider_key(name: str, servers: Container[str] = ()) -> bool:
 def provider_variables(names: Iterable[str], servers: Container[str] = ()) -> set[str]:
     """Returns the names in `names` that are provider keys, or URLs that the gateway replaces."""
     upper = {name: name.upper() for name in names if len(name) <= _NAME_LENGTH_MAX}
+    # `without_keys` drops the variables that the gateway replaces, and leaves the unrouted ones.
     unrouted = without_keys(dict.fromkeys(upper.values(), "set"))
     return {
         name
@@ -219,7 +224,6 @@ def bypass_warnings(environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) 
 
 
 def kept_key_warnings(names: Collection[str]) -> list[str]:
-    """Warns about the provider keys that a command keeps, if there are any."""
     if not names:
         return []
     warning = (
@@ -246,7 +250,7 @@ def withheld_key_warnings(environ: Mapping[str, str]) -> list[str]:
 
 
 def assigned_values(data: bytes) -> dict[str, str]:
-    """Returns the variables to which a `.env` file gives a value, with the last one."""
+    """Maps each variable that a `.env` file sets to the last value that the file gives it."""
     from maxwell.config.env_file import find_assignments
 
     lines = find_assignments(data.decode(detect_encoding(data), "replace"))
@@ -254,7 +258,10 @@ def assigned_values(data: bytes) -> dict[str, str]:
 
 
 def env_files(cwd: Path, argv: Sequence[str]) -> Iterator[Path]:
-    """Yields a bounded number of `.env` files that a command is likely to load, each once."""
+    """Yields a bounded number of `.env` files that a command is likely to load, each once.
+
+    Only `_start_directories` are listed. In their ancestors, just `COMMON_ENV_FILES` are tried.
+    """
     return islice(_env_files(cwd, argv), _FILES_MAX)
 
 

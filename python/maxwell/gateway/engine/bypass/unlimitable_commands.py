@@ -1,4 +1,9 @@
-"""Refuses a command whose calls would visibly avoid its dollar limit, whatever its variables."""
+"""Refuses a command whose calls would visibly avoid its dollar limit, whatever its variables.
+
+`read_code` collects the command's text and scripts. The patterns below then search that `Code` for
+two things: the start of an agent that prefers its settings file to the gateway's variables, and
+the loading of a `.env` file over those variables where `env_guard`, a Python hook, cannot stop it.
+"""
 
 from __future__ import annotations
 

@@ -54,7 +54,10 @@ _GUARD_DIRECTORY: Final = os.path.dirname(guard.__file__)
 
 
 class Withholding:
-    """The ways around the gateway that one program has.
+    """The ways around the gateway that one program has, which the constructor searches for.
+
+    The caller configures the gateway from `for_gateway`, lets it set its own variables, and then
+    passes the result to `applied_to`, which closes the remaining ways.
 
     Args:
         environ: its environment before the gateway changes it.
@@ -83,6 +86,7 @@ class Withholding:
         in_files = [item for values in stored.env_files.values() for item in values.items()]
         self.keys: Final = RealKeys([*in_files, *environ.items()], environ)
         known = known_providers(environ).items()
+        # The names of the base URL variables that a `.env` file must not override.
         self._addresses = {v for n, spec in known if n not in self._skipped for v in spec.addresses}
         self._addresses |= {v for name in self._endpoints() for v in ENDPOINTS[name].addresses}
         self.overriding_files: Final = [

@@ -51,28 +51,21 @@ class Funds(Protocol):
         """The funding source that defines the effective spending limit."""
         ...
 
-    def hold(self, units: int) -> None:
-        """Reserves free funds."""
-        ...
-
-    def release(self, units: int) -> None:
-        """Releases reserved funds."""
-        ...
-
-    def spend(self, units: int) -> None:
-        """Spends reserved funds."""
-        ...
+    def hold(self, units: int) -> None: ...
+    def release(self, units: int) -> None: ...
+    def spend(self, units: int) -> None: ...
 
 
 class Balance:
     """Tracks either the energy or the dollars of a budget.
 
-    If the balance has its own limit, each update checks that
-    granted + overdraft = spent + reserved + free.
+    `hold` turns free funds into reserved ones, `release` frees them again, and `spend` spends them.
+    A balance without a limit passes all three on to its parent. One with a limit holds all of it in
+    the parent from the start, so it passes on only `spend` and any overdraft. Each of its updates
+    checks that granted + overdraft = spent + reserved + free.
 
     Attributes:
         granted: The limit, or None if inherited or unlimited.
-        spent: Total paid.
         reserved: Funds held for calls in flight and sub-budgets.
     """
 
@@ -103,14 +96,12 @@ class Balance:
 
     @property
     def ceiling(self) -> int | None:
-        """This balance's spending limit, or else its parent's; None if unlimited."""
         if self.granted is not None or self._parent is None:
             return self.granted
         return self._parent.ceiling
 
     @property
     def free(self) -> int | None:
-        """Funds that are neither spent nor reserved, or None if unlimited."""
         if self.granted is not None:
             return self._free
         return None if self._parent is None else self._parent.free
@@ -134,7 +125,6 @@ class Balance:
 
     @property
     def left(self) -> int | None:
-        """Free plus reserved funds, or None if unlimited."""
         if self.granted is not None:
             return self._free + self.reserved
         return None if self._parent is None else self._parent.left
@@ -169,7 +159,7 @@ class Balance:
         self._check()
 
     def release(self, units: int) -> None:
-        """Releases reserved funds."""
+        """Frees reserved funds, which first repay any overdraft."""
         self.reserved -= units
         if self.granted is not None:
             repaid = min(units, self._overdraft)
@@ -184,7 +174,6 @@ class Balance:
             self.close()
 
     def spend(self, units: int) -> None:
-        """Spends reserved funds in this balance and its parent."""
         self.reserved -= units
         self.spent += units
         if self._parent is not None:
@@ -242,11 +231,9 @@ class Reservation:
 
 
 class Purse:
-    """Tracks spending against an energy limit and a dollar limit.
+    """Tracks spending against an energy limit and a dollar limit, each of which may be None.
 
     Args:
-        energy_uj: Energy limit, or None for no limit.
-        cost_microusd: Dollar limit, or None for no limit.
         energy_from: External energy source, used with `energy_uj=None`.
         cost_from: External dollar source, used with `cost_microusd=None`.
 
@@ -284,7 +271,6 @@ class Purse:
 
     @property
     def reserved(self) -> Amount:
-        """Funds held for calls in flight and sub-budgets."""
         return Amount(self.energy.reserved, self.cost.reserved)
 
     def reserve(self, most: Amount, *, least: Amount | None = None) -> Reservation | None:

@@ -3,6 +3,10 @@
 The `gates` decide on each call. One that must wait for a rate limit is handed to `scheduling`, and
 comes back on its turn. So does one that `held_conversations` keeps until others have finished.
 If the job's account is on another node, its payer, a call also needs an `approval` from there.
+
+A `Call` is one offer: a request for funds from `least` to `most`. If it is denied, the worker may
+make another, unless its mode was `final`. `funding.turns` is the job's part of `scheduling`, or
+None. It must hear how each call ends, so that it can keep or free the call's place in the queue.
 """
 
 from __future__ import annotations
@@ -107,9 +111,8 @@ class CallAdmission:
         self.funding.approvals = approvals
 
     def add(self, request: Reserve) -> None:
-        """Queues a request, for `decide`."""
         call = Call(request)
-        if request.expires_on_reply:
+        if request.expires_on_reply:  # The model's next reply may make this offer needless.
             call.replies_before = self._reply_count(call)
         self._enter_waiting(call)
 
@@ -180,7 +183,7 @@ class CallAdmission:
         return Decision(call, "granted", delay_ns, clearance, available(call.purse))
 
     def _clear(self, call: Call, now_ns: int) -> Clearance | None:
-        """Takes a granted call's turn at its rate limit, and tells its worker what delayed it."""
+        """Counts a granted call at its rate limit, and returns what its worker is told of that."""
         approval = call.approval
         clearance = None if approval is None else approval.turn
         if clearance is None and self.funding.turns is not None:
@@ -216,7 +219,7 @@ class CallAdmission:
                 self._leave_waiting(call, Phase.RATE_LIMITED)
                 self.funding.turns.hold(call, wait.shortage, now_ns)
             case "payer":
-                pass  # The payer's answer has the job served.
+                pass  # When the payer's answer arrives, `decide` is called again.
 
     # Calls that stop waiting.
 
@@ -242,7 +245,6 @@ class CallAdmission:
             turns.withdraw(call, now_ns)
 
     def on_given_up(self, call: Call) -> None:
-        """Notes a call whose client waits no longer."""
         if self.funding.turns is not None:
             self.funding.turns.on_given_up(call, self._clock.monotonic_ns())
 
@@ -297,20 +299,20 @@ class CallAdmission:
     # Calls in flight.
 
     def on_committed(self, call: Call) -> None:
-        """Records that a call's worker is told to send it."""
+        """Records that a call's reservation is stored, so that its worker may send it."""
         self.table.move(call, Phase.SENT)
 
     def is_overdrawn(self, call: Call) -> bool:
         """Returns whether an unsent call must give up its funds, because its limits changed."""
         if self._owner.cluster is not None and self._owner.cluster.is_stranded:
             return True
-        if call.funds.is_soft:
+        if call.funds.is_soft:  # It has no bound, which a new hard limit would require.
             return self._owner.requires_bounds()
         for member in self._owner.shared_limits:
             if member.limit.dimension != COST:
                 continue
             room = member.room()
-            if room is not None and room.free < 0:
+            if room is not None and room.free < 0:  # A shared dollar limit is exceeded.
                 return bool(self.totals.from_payer(call.purse, call.funds.amount).cost_microusd)
         return False
 

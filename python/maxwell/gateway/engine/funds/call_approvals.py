@@ -32,7 +32,8 @@ class Approval:
     """The request of one call or sub-budget to its payer.
 
     Attributes:
-        state: returns to `unasked` when the answer has been used.
+        state: goes from `unasked` to `asked`, and then to `approved` or `denied`. A lease skips
+            `asked`. `use_answer` makes it `unasked` again.
         ask: the message to the payer, once it is `asked`.
         amount: the funds of the latest answer.
         is_repeated: whether an earlier answer has been used.
@@ -41,8 +42,8 @@ class Approval:
         trial: the trial that the call is if the payer approves that amount.
         expected_microusd: the payer's part of the call's expected cost, under a soft limit.
         patience_ms: see `CallAsk`.
-        asked_ns: when it was made, unless the payer has had it wait.
-        round_trips_ns: the part of the call's delay that was no wait.
+        asked_ns: when the request was made; None once the payer has replied that it must wait.
+        round_trips_ns: the time that prompt answers took, which is not reported as a wait.
     """
 
     ask: CallAsk
@@ -137,7 +138,6 @@ class Approvals:
                 self.asked[ask.id].asked_ns = None
 
     def on_unreachable(self) -> None:
-        """Records that a report did not reach the payer."""
         for approval in self.asked.values():
             approval.was_cut_off = True
 
@@ -153,7 +153,6 @@ class Approvals:
         approval.is_repeated = True
 
     def forget(self, approval: Approval) -> None:
-        """Ends a request."""
         self.asked.pop(approval.id, None)
         self.answered.pop(approval.id, None)
         if approval.state in {"asked", "approved"}:

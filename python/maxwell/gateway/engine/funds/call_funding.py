@@ -112,7 +112,6 @@ class CallFunding:
                 return replace(snapshot, outranked_at=None)
 
     def on_settled(self, call: Call, record: CallRecord, now_ns: int) -> None:
-        """Learns from a call that has ended."""
         self.trials.on_settled(call, record, now_ns)
         if (forecast := call.request.forecast) is not None:
             self.trials.history.of(call.request.call).costs.add(record, forecast)
@@ -120,7 +119,11 @@ class CallFunding:
                 self._first_soft_reply_ns = now_ns
 
     def queued_since_ns(self, request: Reserve, now_ns: int) -> int:
-        """Returns the time that ranks a new call. Older jobs go first as a soft total runs out."""
+        """Returns the time by which a new call is ranked in the queues of shared limits.
+
+        That is now, unless a soft dollar limit is running out. It is then the time of the job's
+        first reply, so that older jobs go first and can finish.
+        """
         if self._first_soft_reply_ns is None or request.forecast is None:
             return now_ns
         budget = self._totals.budgets.get(request.purse)
@@ -144,7 +147,7 @@ class CallFunding:
         is_overrun, may_be_trial = purse.is_blocked, request.trial or request.enough
         may_wait = is_contended or is_overrun or not fits(request.most, free)
         if self.approvals or (shares and (may_wait or may_be_trial or request.is_optional)):
-            own = self._totals.own_funds(purse)  # Otherwise no gate tells it from `free`.
+            own = self._totals.own_funds(purse)  # In other cases, `free` gives the same verdict.
         funds = FundsSnapshot(
             free,
             own,
@@ -173,7 +176,6 @@ class CallFunding:
         return self.trials.history.of(request.call).costs.expected_microusd(request.forecast)
 
     def _shares(self, request: Reserve, purse: Purse) -> tuple[Share, ...]:
-        """Returns the shared limits on which a call draws."""
         most = astuple(request.most)
         shares: list[Share] = []
         for member in self._owner.shared_limits:
@@ -258,7 +260,7 @@ class CallFunding:
                 approval.expected_microusd = self._totals.from_payer(purse, expected).cost_microusd
             approval.patience_ms = self._patience_ms(call)
             approvals.ask_for_call(approval, request, most, enough, now_ns)
-        if approval.state == "unasked":
+        if approval.state == "unasked":  # `ask_for_call` has declined to send an optional offer.
             return "beyond_lease"
         if approval.state == "asked":
             return "deciding"
@@ -281,7 +283,7 @@ class CallFunding:
         """Returns the payer's part of a reservation, plus the part that a sub-budget pays."""
         whole, trial = self._totals.from_payer(purse, request.most), approval.trial
         if trial is not None and approval.amount == self._totals.from_payer(purse, trial.amount):
-            is_chosen_here = bool(trial.pools)  # One that is only offered to the payer has none.
+            is_chosen_here = bool(trial.pools)  # A trial that is left to the payer has no pools.
             if is_chosen_here or approval.amount != whole:
                 return trial.amount
         # A soft approval includes the expected cost, which need not fit.

@@ -12,6 +12,9 @@ Terms:
     first wave  the conversations that began before any made a second call: a harness's samples
     child       a sub-agent, which began while its parent waited for a tool. The parent claims
                 its cost.
+    deputy      a child that claims funds itself, because its parent's claim was dropped
+    stall       a conversation ended by silence while calls were held and none was under way. After
+                two in a row, holding is taken to block the program, and held calls are released.
     lock step   a program that starts no next step until every conversation has its reply, so
                 that holding one would stop all
     pool        workers that each begin a new sample when their last one has finished
@@ -61,7 +64,6 @@ class _Conversation:
     is_admitted: bool = False  # Its next reply has been allowed.
     is_looping: bool = False
     is_deputy: bool = False
-    """Whether it is a sub-agent that competes for funds in its parent's place."""
 
 
 class FinishingOrder:
@@ -70,6 +72,11 @@ class FinishingOrder:
     A call goes through `on_call`, `admits`, any `on_reply`, and always `on_call_ended`. Unless it
     `_is_exempt`, it must outrank the held ones and fit, or else `hold` until `release` yields it.
     If others claim 70 of 100, a conversation that needs 25 fits if its `least` is at most 5.
+
+    A conversation is `_open` from its first call, and also `_idle` between calls or `_held` while
+    it must wait. A last reply, a refusal or silence moves it to `_ended`, and a new call reopens
+    it. The other fields are evidence of how the program works, which `_is_exempt` and `release`
+    use to avoid holding a call that the admitted conversations are themselves waiting for.
     """
 
     def __init__(self, clock: Callable[[], int]) -> None:
@@ -94,7 +101,6 @@ class FinishingOrder:
         self._steps_max = self._drained_step = self._drained_ns = 0
         """The step that the last of the held conversations was released for, and when."""
         self._stalls = 0
-        """How often in a row the admitted conversations fell silent while others were held."""
         self._replied_ns = self._child_ns = self._finished_ns = self._lock_step_until_ns = 0
         """The first three are the times of the last reply, child's call and finish."""
 
@@ -112,7 +118,7 @@ class FinishingOrder:
         """Records that a conversation asks for funds."""
         now_ns = self._clock()
         one = self._open.get(number) or self._ended.pop(number, None)
-        if one is None:
+        if one is None:  # It may be a child if another has only just been told to call a tool.
             parent = next((p for p in reversed(self._idle.values()) if p.tools is not None), None)
             after_ns = max(now_ns - _REACTION_NS, self._finished_ns)
             is_child = bool(parent and parent.tools and parent.idle_since_ns > after_ns)
@@ -136,7 +142,7 @@ class FinishingOrder:
         if funds is not None and not self._is_exempt(one, funds, worst):
             first = self._first()
             if (first and self._rank(first) < self._rank(one)) or not self._fits(one, funds):
-                self._set_claim(one, claim)  # Unless it is held, its call makes a lower offer.
+                self._set_claim(one, claim)  # Its call may ask again for less, so the claim stays.
                 return False
         self._set_claim(one, self._need(one))
         if self._is_child(one):
@@ -151,7 +157,6 @@ class FinishingOrder:
         return not self._held and funds >= concurrent * worst
 
     def hold(self, number: int) -> None:
-        """Queues a conversation that was not admitted, for `release`."""
         if len(self._heap) > 2 * len(self._held):
             self._heap = list(self._held.values())
             heapify(self._heap)
@@ -185,7 +190,7 @@ class FinishingOrder:
         one.tools, one.is_admitted = tools, False
         self._steps_max = max(self._steps_max, one.steps)
         self._forecast.on_reply(one.steps, cost)
-        if one.steps == 1:
+        if one.steps == 1:  # The forecast now has a cost. The next line deducts that cost again.
             self._set_claim(one, self._need(one) + cost)
         self._set_claim(one, 0 if number in self._held else max(1, cost, one.claim - cost))
 
@@ -228,6 +233,7 @@ class FinishingOrder:
         # It is a parent if another began just after its reply, and finished just now.
         if 0 <= self._finished_began_ns - one.idle_since_ns < _REACTION_NS:
             self._has_parents |= now_ns - self._finished_ns < _REACTION_NS
+        # A silence that was only a wait for another's reply says nothing about usual pauses.
         is_own_pause = was_open or now_ns - self._replied_ns > _PROMPT_NS
         pause_ns = now_ns - one.idle_since_ns if is_own_pause else 0
         self._forecast.on_continued(one.number, one.steps, tools, pause_ns)
@@ -264,7 +270,8 @@ class FinishingOrder:
     def _fits(self, one: _Conversation, funds: int) -> bool:
         if self._claimed + self._need(one) + one.least <= funds:
             return True
-        # This one may be refused, and some programs then drop the samples that are not scored yet.
+        # With no other claims, it goes on anyway. It may then be refused, which makes some programs
+        # drop their unscored samples, so a sample that has just finished gets time to be scored.
         return not self._claimed and self._clock() >= self._finished_ns + _REACTION_NS
 
     def _need(self, one: _Conversation) -> int:

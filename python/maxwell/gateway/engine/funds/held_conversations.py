@@ -92,7 +92,6 @@ class HeldConversations:
 
     @property
     def has_calls(self) -> bool:
-        """Whether a call is held."""
         return bool(self._held)
 
     def add(self, call: Call) -> None:
@@ -103,7 +102,6 @@ class HeldConversations:
             self.order.on_call(record.conversation, is_looping=record.loop is not None)
 
     def admits(self, request: Reserve) -> bool:
-        """Returns whether a request may go on."""
         conversation = request.call.conversation
         if not conversation:
             return True
@@ -121,13 +119,11 @@ class HeldConversations:
         return self.order.admits(conversation, left, least, worst)
 
     def hold(self, call: Call) -> None:
-        """Keeps a call that was not admitted, for `release`."""
         conversation = call.request.call.conversation
         self.order.hold(conversation)
         self._held.setdefault(conversation, {})[call] = None
 
     def release(self) -> Iterator[Call]:
-        """Yields the calls that need not be kept any longer."""
         left = self._unit.funds_left(self._funds())
         for conversation in self.order.release(left):
             yield from self._held.pop(conversation, ())

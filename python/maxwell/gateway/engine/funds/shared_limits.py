@@ -8,6 +8,10 @@ the other jobs:
   waits for at most two rounds of calls.
 - A call that needs most of the limit leaves no funds to overtake with. If it keeps a small call
   waiting, the next such call waits equally long, so that they cannot serialise the jobs.
+
+Suppose that the first call needs 8 of 10, and earlier calls hold 6. Later calls may borrow the free
+4, as `_loans`. Once the earlier calls end, only loans keep the first waiting, so the last round
+begins. New loans may then total 10 - 8 = 2, and the first starts when the old ones have ended.
 """
 
 from __future__ import annotations
@@ -84,7 +88,7 @@ class SharedLimit:
 
     @property
     def candidates(self) -> list[Ticket]:
-        """The calls to retry: the first, and the smallest, without which no other can overtake."""
+        """The calls to retry: the first, and the smallest, which overtakes if any call can."""
         if not self.queue:
             return []
         first, smallest = self.queue[0], self._by_need[0][1]
@@ -118,13 +122,11 @@ class SharedLimit:
             self._large_call = call, need
 
     def on_extended(self, call: Hashable, units: int) -> None:
-        """Records that a call in flight has reserved more."""
         if call in self._loans:
             self._loans[call] += units
             self._lent += units
 
     def on_settled(self, call: Hashable, now_ns: int) -> None:
-        """Records that a call has ended."""
         self._lent -= self._loans.pop(call, 0)
         if self._large_call is None or self._large_call[0] != call:
             return
@@ -135,7 +137,6 @@ class SharedLimit:
                 self._large_calls_from_ns = now_ns + (now_ns - ticket.since_ns)
 
     def enqueue(self, ticket: Ticket, need: int) -> None:
-        """Adds a call to the queue, or updates its need."""
         if ticket in self._needs:
             self._forget_need(ticket)
         else:
@@ -204,7 +205,6 @@ class LimitMember:
 
     @property
     def held_elsewhere(self) -> int:
-        """The funds that other jobs' calls in flight hold."""
         return self.limit.held - self._held
 
     @property
@@ -228,7 +228,6 @@ class LimitMember:
         self._held, self._in_flight, self._calls = held, in_flight, calls
 
     def close(self) -> None:
-        """Stops counting a job that has exited."""
         assert not self._calls, "BUG: a job left a shared limit before its calls ended"
         self.set_conversations(0)
         self.limit.jobs -= 1

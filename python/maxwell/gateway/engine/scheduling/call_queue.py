@@ -60,6 +60,10 @@ class WonTurn(NamedTuple):
 class CallQueue:
     """A call first sits out its back-off, then bids, and once it has won waits only for room.
 
+    Those stages are `_backing_off`, `bidders` and `_winners`. The caller asks for the `first` call,
+    holds an `auction` if there is none, and calls `remove` and `on_served` when the call starts.
+    A call whose client has left is not in `calls`, but may go on bidding on behalf of its retry.
+
     Attributes:
         calls: the calls whose clients are waiting.
         shortage: the limit that last kept the first call from starting.
@@ -91,7 +95,7 @@ class CallQueue:
         return bool(self.calls and (self._winners or len(self.bidders)))
 
     def add(self, call: QueuedCall, now_ns: int, *, has_won: bool) -> None:
-        """Adds a call, or returns one whose place was kept."""
+        """Puts a call in the stage that applies now. It may be in the queue already."""
         if call not in self.calls:
             self.calls[call] = None
             insort(self._arrivals, call.since_ns)
@@ -107,7 +111,6 @@ class CallQueue:
                 self._join_pool(call, now_ns)
 
     def set_weights(self, pools: Mapping[str, Mapping[str, int]], now_ns: int) -> None:
-        """Replaces the weights of the rival batches in each pool."""
         kept = {self._pools[pool]: pools[pool] for pool in pools.keys() & self._pools.keys()}
         for call, turns in list(self._weighted.items()):
             batch, _ = call.batch_path
@@ -185,7 +188,6 @@ class CallQueue:
         return max(1, min(_WINS_MAX, CALL_WINS * max(1, size) // max(1, mean.value)))
 
     def on_served(self, now_ns: int) -> None:
-        """Records that a call has left the queue to start."""
         self.last_start_ns = now_ns
         if self._served_ns is not None:
             self._interval_ns.add(now_ns - self._served_ns)

@@ -134,7 +134,6 @@ class QueuedCall:
         self.since_ns: Final = now_ns
 
     def assign(self, holder: Call, demand: Demand, now_ns: int) -> None:
-        """Makes this the place of a call."""
         self.holder, self.demand, self.is_overdue = holder, demand, not demand.may_wait
         life_ns = demand.cache_life_ms * NS_PER_MS
         self.cache_expires_ns = now_ns + life_ns if life_ns else 0
@@ -173,7 +172,6 @@ class QueuedCall:
         return excused_ns is None or now_ns - excused_ns - self._clock_ns <= _UNEXCUSED_NS_MAX
 
     def offer(self) -> Offer:
-        """Returns its current bid."""
         bid_ppm, quality_ppm = self.job.bidder.bid_ppm, self.job.bidder.quality_ppm
         if self.is_looping:
             quality_ppm = max(_QUALITY_PPM_MIN, quality_ppm // LOOP_DIVISOR)

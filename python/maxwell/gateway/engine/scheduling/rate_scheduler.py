@@ -1,6 +1,10 @@
 """Holds the calls for which a provider or the power cap has no room, and auctions their turns.
 
 A call is held before it reserves funds, so one that waits costs nothing, even in a crash.
+
+Each `ModelLimit` queues its held calls, and `run` resumes the winners. Under a power cap, each
+limit's winner must then win a second auction, at the `PowerCap`. The scheduler also tells batches
+how many jobs to start, so that their calls do not pile up; see `starts` and `refused_batches`.
 """
 
 from __future__ import annotations
@@ -70,7 +74,6 @@ class RateScheduler:
         return bool(self._with_calls)
 
     def limit(self, key: str, record: CallRecord) -> ModelLimit:
-        """Returns the limit of a call, which is created for the first."""
         if (limit := self._limits.pop(key, None)) is None:
             limit = ModelLimit(record, self.terms)
             if len(self._limits) >= LIMITS_MAX:
@@ -92,7 +95,6 @@ class RateScheduler:
         return power.shortage if power is not None and power.queue.has_rivals else None
 
     def hold(self, call: QueuedCall, shortage: Shortage, now_ns: int) -> None:
-        """Makes a call wait."""
         limit = call.limit
         if not limit.queue.calls:
             limit.binding = limit.queue.shortage = shortage
@@ -106,7 +108,6 @@ class RateScheduler:
             self.power.withdraw(call)
 
     def remaining_wait_ns(self, call: QueuedCall, now_ns: int) -> int:
-        """Estimates how much longer a held call will wait."""
         limit, room_in_ns = call.limit, None
         if limit.binding is not None and limit.binding.kind not in {"slots", "overload"}:
             room_at_ns = limit.room.room_at_ns(limit.units(call, now_ns), now_ns)
@@ -138,7 +139,8 @@ class RateScheduler:
     ) -> int | None:
         """Returns how many more jobs a batch may start, or None if its window does not apply.
 
-        Without `expects_calls` or a power cap, that is before its first call and among rivals.
+        With `expects_calls` or a power cap, the window always applies. Otherwise it applies only
+        once the batch has made a call, and only while it has no rival batch.
         """
         is_capped, contests = self.power is not None, self.contests
         if (window := self.windows.get(batch)) is None:
@@ -150,7 +152,7 @@ class RateScheduler:
         return max(starts, 0 if contests is None else contests.starts_min(batch, active))
 
     def on_credit_doubt(self, batch: str, limit: ModelLimit, now_ns: int) -> None:
-        """Records a refusal that will end a batch if it lasts."""
+        """Records a refusal that may mean exhausted credit, and will end a batch if it lasts."""
         wait_ns = limit.room.refusals.credit_wait_ns(now_ns)
         self._doubts[batch, limit] = now_ns + wait_ns + _VERDICT_NS
 

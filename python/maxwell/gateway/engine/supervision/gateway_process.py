@@ -2,6 +2,10 @@
 
 The engine owns the listening sockets, so a worker that crashes is replaced at the same addresses.
 The first is spawned on the first connection (socket activation), or earlier by `launch`.
+
+One epoll descriptor watches for the doorbell that workers ring after writing, for their exits, and,
+only while no worker is serving, for clients at the listeners. `poll` moves the workers' messages to
+the jobs' inboxes, serves those jobs, and then starts a worker or places jobs if that is needed.
 """
 
 from __future__ import annotations
@@ -76,17 +80,14 @@ class GatewayProcess:
 
     @property
     def has_jobs(self) -> bool:
-        """Whether any job can call models."""
         return bool(self._jobs)
 
     def catch_up(self) -> None:
-        """Calls `poll`, unless there is no job that could have sent a message."""
         if self._jobs:
             self.poll()
 
     @property
     def pid(self) -> int | None:
-        """The ID of the oldest worker, if one is running."""
         return next((worker.pid for worker in self.workers.serving), None)
 
     @property
@@ -95,7 +96,6 @@ class GatewayProcess:
         return self.workers.cpu_ns
 
     def listen(self) -> int:
-        """Binds the TCP listener if necessary, and returns its port."""
         if self._listener is None:
             self._listener = socket.create_server(("127.0.0.1", 0), backlog=BACKLOG)
             self.port = self._listener.getsockname()[1]
@@ -261,7 +261,7 @@ class GatewayProcess:
         for descriptor, _ in self._epoll.poll(0):
             if descriptor in self._signals:
                 os.eventfd_read(descriptor)
-            elif descriptor not in workers.running:
+            elif descriptor not in workers.running:  # It is a listener, so a client has connected.
                 is_wanted = True
         for worker in list(workers.running.values()):
             for number, message in workers.read(worker):

@@ -58,16 +58,13 @@ class WorkerPool:
 
     @property
     def cpu_ns(self) -> int:
-        """CPU time of all workers so far."""
         return self._exited_cpu_ns + sum(worker.cpu_ns for worker in self.running.values())
 
     @property
     def has_handovers(self) -> bool:
-        """Whether connections wait for `forward_handovers`."""
         return bool(self._handovers)
 
     def load(self) -> GatewayLoad:
-        """Returns the workers' current load."""
         now, loads = self._clock.monotonic_s(), [worker.load for worker in self.running.values()]
         return GatewayLoad(
             workers=len(loads),
@@ -106,7 +103,6 @@ class WorkerPool:
                 worker.send(number, Elsewhere(self._prefixes[number]))
 
     def forget(self, number: int) -> None:
-        """Removes a job that has ended."""
         self._leave(number)
         self._prefixes.pop(number, None)
         self.unplaced.discard(number)
