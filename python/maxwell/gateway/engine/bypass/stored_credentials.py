@@ -1,6 +1,10 @@
 """Finds the cloud credentials, saved logins and files with which a program could call a model.
 
 Many users have these for other purposes, so only commands with a dollar limit are checked.
+
+`search` checks the logins, then the command's `.env` files, the agents' settings files, and last
+the `.env` files near the MCP servers that those settings name. `withholding` counters what it can
+with variables, and `warnings` reports the settings files that remain a way around the gateway.
 """
 
 from __future__ import annotations
@@ -94,13 +98,12 @@ class StoredCredentials:
         self.opencode_login = ""
         self.preferred_files: dict[str, Path] = {}
         self.has_cloud_credentials = False
-        self._closed: set[Path] = set()
+        self._ignored: set[Path] = set()
         """The files in `settings` that `withholding` makes their program ignore."""
         self._remaining_bytes = _SCAN_BYTES_MAX
 
     @property
     def variables(self) -> set[str]:
-        """The names in `settings`, spelled as variables."""
         names = (name for found in self.settings.values() for name in found or ())
         return {name.upper().replace("-", "_") for name in names}
 
@@ -143,17 +146,17 @@ class StoredCredentials:
         names, server_paths, agent, is_local = found
         if agent:
             self.preferred_files[agent] = path
-        if names is None or names:
+        if names is None or names:  # A file that could not be read may have any setting.
             self.settings[path] = names
             if file.provider and not is_local:
                 self.providers.add(file.provider)
-            # Claude Code passes the keys in its own state file on to MCP servers.
-            is_claudes = file.provider == ANTHROPIC and file.path != ".claude.json"
+            # Claude Code is told to ignore its files, but passes this one's keys to MCP servers.
+            claude_ignores = file.provider == ANTHROPIC and file.path != ".claude.json"
             # Qwen Code prefers OpenAI's variables to these, outside `modelProviders`.
             is_qwens = file.path == ".qwen/settings.json" and not (agent or is_local)
             is_overridden = is_qwens and names is not None and names <= {"apiKey", "baseUrl"}
-            if is_claudes or is_overridden or file.path == ".gemini/oauth_creds.json":
-                self._closed.add(path)
+            if claude_ignores or is_overridden or file.path == ".gemini/oauth_creds.json":
+                self._ignored.add(path)
         return server_paths
 
     def warnings(self) -> list[str]:
@@ -163,7 +166,7 @@ class StoredCredentials:
             "an agent or MCP server that uses this file can make model calls that are not "
             "counted or limited; --confine prevents the bypass"
             for path, found in sorted(self.settings.items())
-            if path not in self._closed
+            if path not in self._ignored
         ]
 
 

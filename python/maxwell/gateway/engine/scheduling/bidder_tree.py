@@ -7,6 +7,10 @@ all that it owes gets the turn. Two rules come before the auction:
 
 - An eighth of a node's capacity goes to the child that has waited longest, whatever it bids.
 - A call whose prompt cache is about to expire goes next, unless its bidder is far ahead already.
+
+An average call costs 16 wins. After one of twice that size, a bidder owes 32, so an equal rival
+with average calls gets about two turns first. `choose` repeats each node's auction until a child
+has paid off its wins, and descends to a leaf. `take_turn` then sets the new debts along that path.
 """
 
 from __future__ import annotations
@@ -112,7 +116,6 @@ class BidderTree[T]:
 
     @property
     def best_score(self) -> int:
-        """The highest score of any call; 0 if there is none."""
         return max((node.offers[-1].score for node in self._root.waiting), default=0)
 
     def add(self, call: T, path: tuple[Hashable, ...], offer: Offer, expires_ns: int = 0) -> None:
@@ -129,7 +132,6 @@ class BidderTree[T]:
         self._replace_offer(nodes, None, offer)
 
     def rebid(self, call: T, offer: Offer) -> None:
-        """Changes a call's offer."""
         if (entry := self._entries[call]).offer != offer:
             self._entries[call] = _Entry(entry.nodes, offer)
             self._replace_offer(entry.nodes, entry.offer, offer)
@@ -169,10 +171,7 @@ class BidderTree[T]:
         for key in path:
             if (child := node.children.get(key)) is None:
                 return
-            rival_count = len(node.waiting)
-            if child in node.waiting:
-                rival_count -= 1
-            if rival_count > 0:
+            if any(rival is not child for rival in node.waiting):
                 child.owed_wins += wins
             node = child
 
@@ -194,6 +193,7 @@ class BidderTree[T]:
         node.expiring.clear()
 
     def _replace_offer(self, nodes: list[_Node[T]], old: Offer | None, new: Offer | None) -> None:
+        """Swaps an offer along a call's path, and updates each node's bid in its parent."""
         for node in nodes:
             offers, parent = node.offers, node.parent
             assert parent is not None
@@ -234,9 +234,10 @@ class BidderTree[T]:
         while True:
             decision = auction.decide()
             assert decision is not None, "BUG: a waiting call bids less than the reserve price"
-            child = node.bidders[decision[0]]
+            winner, price_ppm = decision
+            child = node.bidders[winner]
             child.wins += 1
-            child.prices_ppm += decision[1]
+            child.prices_ppm += price_ppm
             child.owed_wins -= 1
             if child.owed_wins <= 0:
                 return child, child.prices_ppm // child.wins

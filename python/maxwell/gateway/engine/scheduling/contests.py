@@ -7,6 +7,9 @@ is never idle because of its weight. Any other keeps a few waiting, or it would 
 Weights cannot order calls that are overdue, and a job that has started cannot be taken back. So a
 batch without a `parallel` of its own stops growing once it has enough waiting calls, even before
 the first verdict.
+
+`update` counts each contest's waiting calls, weighs its batches, gives the weights to the queues,
+and sets each batch's least and most jobs. A call's patience is how long weights may delay it.
 """
 
 from __future__ import annotations
@@ -80,7 +83,7 @@ class _Waiting:
             self.next_turns += queue.turns_within(_BACKLOG_NS, now_ns)
         self.queues[queue] = self.queues[scarce] = None
         self.calls[batch] += 1
-        if 2 * now_ns >= call.since_ns + call.due_ns:
+        if now_ns - call.since_ns >= call.due_ns - now_ns:
             self.impatient.add(batch)
 
     def backlog_max(self, rivals: int) -> int:
@@ -181,7 +184,7 @@ class BatchContests:
     def _widen_leaders(
         self, weights_ppm: Mapping[str, int], waiting: _Waiting, anywhere: _Waiting
     ) -> None:
-        """Sets `_jobs_min`. Rivals would take the turns that a batch has no call for.
+        """Asks for one more job for each leader that has so few waiting calls that it misses turns.
 
         A new job's first call may be far off, so a batch grows no faster than the limit serves.
         """

@@ -1,4 +1,9 @@
-"""Predicts whether one rate limit has room. Rates are whole units per period, and times are ns."""
+"""Predicts whether one rate limit has room. Rates are whole units per period, and times are ns.
+
+`ProviderLimit` uses a `Pace` for a limit that the operator states, a `ReportedLimit` for one in
+response headers, and a `LearnedPace` for one that shows only in refusals. A unit is whatever the
+limit counts, such as a request or a token.
+"""
 
 from __future__ import annotations
 
@@ -105,7 +110,7 @@ class LearnedPace(Pace):
         super().take(min(units, self.per_minute), now_ns, burst_ns)
 
     def on_accepted(self, units: int, now_ns: int) -> None:
-        """Probes for more room, the faster the fewer calls the estimate rests on, or the older."""
+        """Raises the pace. It rises faster if the estimate rests on few calls, or is stale."""
         self._calls += 1
         stale_from_ns = max(self._grown_ns, self._refusals[-1][0] + _STALE_NS)
         self._grown_ns = now_ns
@@ -168,7 +173,8 @@ class ReportedLimit:
     def room_at_ns(self, units: int, now_ns: int) -> int:
         """Returns when a call will fit.
 
-        Only the provider can say whether one that seems too large is, so none waits for that.
+        A call larger than the whole limit does not wait, since only the provider can say whether it
+        really is. After a long gap since the last call, one is sent anyway to probe the prediction.
         """
         is_unproven = self._window_ns > _PROBE_NS and now_ns >= self._careful_until_ns
         probe_ns = self._load_at_ns + (_FIRST_PROBE_NS if is_unproven else _PROBE_NS)
@@ -191,7 +197,6 @@ class ReportedLimit:
         return PPM if is_low else self._load(now_ns) * PPM // _LOAD_NS
 
     def take(self, units: int, now_ns: int) -> Mark:
-        """Counts a call that starts."""
         time_ns = self._time_ns(units)
         is_late = now_ns - self._load_at_ns >= _FIRST_PROBE_NS
         is_probe = is_late and self._predicted_ns(units, now_ns) > now_ns
@@ -240,11 +245,8 @@ class ReportedLimit:
             self._margin_ppm, self._pace, self._even_ppm = 0, None, PPM
         self._careful_until_ns = now_ns + _CAREFUL_NS
         self._margin_ppm = max(_MARGIN_PPM_MIN, 2 * self._margin_ppm)
-        if (
-            self._pace
-            or self._margin_ppm > _MARGIN_PPM_MAX
-            or retry_after_ns > time_ns + 2 * NS_PER_S
-        ):
+        is_windowed = retry_after_ns > time_ns + 2 * NS_PER_S  # A bucket would have room sooner.
+        if self._pace or self._margin_ppm > _MARGIN_PPM_MAX or is_windowed:
             self._margin_ppm, self._pace = 0, Pace(1, _EVEN_BURST_NS)
             self._even_ppm = max(_EVEN_PPM_MIN, self._even_ppm - _EVEN_STEP_PPM)
 
@@ -273,7 +275,7 @@ class ReportedLimit:
         self._reset_ns_max = max(self._reset_ns_max, reset_ns, NS_PER_S)
         self._was_empty |= 10 * deficit >= 9 * count.limit
         is_long = reset_ns > MINUTE_NS + 5 * NS_PER_S
-        if self._was_empty:
+        if self._was_empty:  # A limit that is nearly used up takes its whole period to reset.
             self._window_ns = self._reset_ns_max
         elif is_long or 4 * deficit >= count.limit:  # This holds only for a token bucket.
             window_ns = min(reset_ns * count.limit // deficit, _DAY_NS if is_long else MINUTE_NS)

@@ -4,6 +4,9 @@ Each call has a place (`QueuedCall`) at its provider's limit. If the limit has n
 held and bids for a turn, and its job pays the price above the reserve as a premium. A call that
 cannot wait any longer is overdue. Its place is then kept for the retry, as it is after a refusal
 by the provider, so that a retry does not start from the back of the queue.
+
+The order is `shortage`, which assigns the place, then `hold` and `resume` if the call must wait,
+and then `on_denied`, or else `on_reserved`, `on_answer` and `on_settled`. `withdraw` ends a wait.
 """
 
 from __future__ import annotations
@@ -69,8 +72,7 @@ class JobCalls:
         self._call_count = 0
         """The number of calls that have a place."""
         self._held: dict[QueuedCall, None] = {}  # The places whose calls wait for a turn.
-        self._places: dict[QueuedCall, None] = {}
-        """The places that are kept for the job's next calls, oldest first."""
+        self._places: dict[QueuedCall, None] = {}  # Those kept for its next calls, oldest first.
         self._limits: dict[ModelLimit, StatedLimits | None] = {}
         """Those that remember the job, with the limits that it has stated there."""
         self._limit_text = ""
@@ -78,7 +80,6 @@ class JobCalls:
 
     @property
     def has_calls(self) -> bool:
-        """Whether any call is waiting or in flight."""
         return self._call_count > 0
 
     def shortage(self, call: Call, now_ns: int) -> Shortage | None:
@@ -122,7 +123,7 @@ class JobCalls:
         place.has_won, place.price_ppm = False, 0
 
     def on_given_up(self, call: Call, now_ns: int) -> None:
-        """Notes a call whose client waits no longer. Weights are not to blame for a kill."""
+        """Reports a client that gave up while weights delayed it, unless its job was killed."""
         if self.bidder.is_killed:
             call.has_yielded = False
         elif call.has_yielded:
@@ -179,6 +180,7 @@ class JobCalls:
         if scheduler.windows and (window := scheduler.windows.get(self.bidder.batch)):
             window.on_call(limit)
         was_up = room.breaker.was_up(now_ns)
+        # With no recent wait here, and no refusal that this call tests, it pays no premium.
         if not place.sent.lasting and (limit.held_ns is None or now_ns - limit.held_ns > MINUTE_NS):
             return _WHILE_UP if was_up else _UNCONTESTED
         retried: tuple[Verdict, ...] = ("unsent", "failed") if room.breaker.is_open else ("unsent",)
@@ -220,7 +222,6 @@ class JobCalls:
             self._keep_place(place, now_ns)
 
     def wait(self, now_ns: int) -> CallWait | None:
-        """Describes the calls that are held, if any are."""
         if (oldest := next(iter(self._held), None)) is None:
             return None
         return CallWait(
@@ -268,16 +269,15 @@ class JobCalls:
         self._scheduler.jobs.pop(self, None)
 
     def _add(self, call: Call, demand: Demand, now_ns: int) -> QueuedCall:
+        """Gives a call a kept place or a new one, with any slot that was kept and any back-off."""
         limit = self._scheduler.limit(demand.limit, call.request.call)
         if demand.stated is not None and self._remember(limit) and self._limits[limit] is None:
             self._limits[limit] = demand.stated
             limit.room.state(demand.stated, 1)
         limit.room.configure(demand.server_slots)
-        place = (
-            next((one for one in self._places if one.limit is limit), None)
-            if self._places
-            else None
-        )
+        place = None
+        if self._places:
+            place = next((one for one in self._places if one.limit is limit), None)
         if place is None:
             place = QueuedCall(self, limit, now_ns)
         else:

@@ -1,4 +1,8 @@
-"""The limits of one provider URL, key and model, together with the calls that wait for them."""
+"""The limits of one provider URL, key and model, together with the calls that wait for them.
+
+`room` predicts what fits, `queue` auctions the turns to start, and `next_call` combines the two.
+A slot is one of the calls that a local server runs at once. It caches the last prompt that it ran.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +52,6 @@ class ModelLimit:
 
     @property
     def text(self) -> str:
-        """Names the binding limit."""
         return limit_text(
             "" if self.binding is None else self.binding.kind, self.provider, self.model
         )
@@ -77,8 +80,7 @@ class ModelLimit:
         """Returns the limit that has no room for a call, if any."""
         if not call.demand.may_wait:  # The provider's own answer is what the job has asked for.
             return self.room.stated_shortage(now_ns)
-        units = self.units(call, now_ns)
-        return self.room.shortage(units, now_ns)
+        return self.room.shortage(self.units(call, now_ns), now_ns)
 
     def next_call(self, now_ns: int) -> QueuedCall | None:
         """Returns the call whose turn it is, if there is room for it."""
@@ -87,7 +89,9 @@ class ModelLimit:
         # A turn is sold as late as possible, so that every bidder can compete for it.
         if call is None and (shortage := self.room.shortage(self._typical(now_ns), now_ns)) is None:
             call = queue.auction(lambda one: self._size(one, now_ns), now_ns)
-        if shortage := shortage if call is None else self.shortage(call, now_ns):
+        if call is not None:
+            shortage = self.shortage(call, now_ns)
+        if shortage:
             self.binding = queue.shortage = shortage
             return None
         return call
@@ -95,7 +99,6 @@ class ModelLimit:
     def on_ended(
         self, call: QueuedCall, record: CallRecord, answer: Answer | None, now_ns: int
     ) -> None:
-        """Learns from a call that has been settled."""
         sent, demand, used = call.sent, call.demand, None
         assert sent is not None
         if answer is not None:

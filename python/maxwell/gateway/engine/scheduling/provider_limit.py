@@ -71,8 +71,11 @@ class Sent:
         self.stated: Final[dict[int, int]] = {}
         """What each of the tariff file's limits has counted."""
         self.is_accepted = self.is_own_fault = False  # See `_is_own_fault`.
-        self.coming_output = 0
+        self.coming_output = 0  # The expected output of all calls in flight when it was sent.
         self.lasting: tuple[Doubt, ...] = ()
+
+    def far_exceeds(self, tokens: int) -> bool:
+        return 2 * self.units[TOKENS] > 3 * tokens
 
 
 class ProviderLimit:
@@ -81,6 +84,10 @@ class ProviderLimit:
     A call waits while it has a `shortage`, and then goes through `on_sent`, `on_answer` and
     `on_ended`. The shortage is the first that applies of a refusal's pause, an outage, a stated
     limit, the server's slots, a reported limit and a learned one.
+
+    Calls are numbered as they are sent. Those up to `_sent_before_refusal` were already under way
+    at the last refusal, so their answers are not new evidence. `_accepted` counts a call as soon as
+    it is sent, and `_refund` takes it out again if it is declined.
     """
 
     def __init__(self) -> None:
@@ -110,7 +117,7 @@ class ProviderLimit:
         """The expected output of the calls in flight, which the provider has yet to count."""
 
     def state(self, stated: StatedLimits, jobs: int) -> None:
-        """Counts jobs whose tariff files state limits, or that have exited. The lowest apply."""
+        """Adds a job's stated limits, or with `jobs=-1` removes them. The lowest of all apply."""
         self._stated_by[stated] += jobs
         self._stated_by = +self._stated_by
         rows = [(*one.per_minute, one.concurrent_calls) for one in self._stated_by]
@@ -124,7 +131,6 @@ class ProviderLimit:
             pace.per_minute = lowest[dimension]
 
     def configure(self, server_slots: int) -> None:
-        """Applies the number of slots that a call's server has."""
         self._server_slots = server_slots
         self.slots.count = self._stated_calls or server_slots
 
@@ -138,7 +144,6 @@ class ProviderLimit:
         return None
 
     def shortage(self, units: Units, now_ns: int) -> Shortage | None:
-        """Returns the limit that has no room for a call, if any."""
         if self.refusals.lasting(units[TOKENS], now_ns):
             return self.stated_shortage(now_ns)
         if now_ns < self._paused_until_ns:
@@ -160,7 +165,6 @@ class ProviderLimit:
 
     @property
     def is_reported(self) -> bool:
-        """Whether the provider's responses state any limit."""
         return bool(self._reported)
 
     def room_at_ns(self, units: Units, now_ns: int) -> int:
@@ -189,7 +193,6 @@ class ProviderLimit:
         )
 
     def on_sent(self, job: int, units: Units, now_ns: int, *, is_retry: bool) -> Sent:
-        """Counts a call that starts."""
         self._sent_count += 1
         sent = Sent(self._sent_count, job, units, now_ns, is_retry)
         sent.lasting = self.refusals.lasting(units[TOKENS], now_ns)
@@ -257,7 +260,7 @@ class ProviderLimit:
     def _observe(self, sent: Sent, count: Count, now_ns: int) -> None:
         if (limit := self._reported.get(count.name)) is None:
             limit = self._reported[count.name] = ReportedLimit(count, now_ns)
-            for other in self.in_flight:
+            for other in self.in_flight:  # The report includes this call, but not the later ones.
                 if other.number >= sent.number:
                     size = other.units[count.dimension] * (other is not sent)
                     other.marks[count.name] = limit.take(min(size, count.limit), now_ns)
@@ -305,9 +308,7 @@ class ProviderLimit:
         The causes are a lasting doubt, the call's own size, a reported limit that is nearly used
         up, and an unreported one, whose pace is then learned. Misleading headers get a pace too.
         """
-        is_large = (
-            answer.dimension != REQUESTS and 2 * sent.units[TOKENS] > 3 * self._largest_tokens
-        )
+        is_large = answer.dimension != REQUESTS and sent.far_exceeds(self._largest_tokens)
         self.refusals.on_refused(sent, answer.doubt, now_ns, is_large=is_large)
         if answer.is_final(sent.lasting):  # The refusals were not those of a rate limit.
             self._learned, self._paused_until_ns = {}, 0
@@ -355,14 +356,12 @@ class ProviderLimit:
         if answer.dimension == REQUESTS:
             return False
         if not self._largest_tokens:  # No call has been accepted yet.
-            # Blame the only call to be refused so far, or one half as large again as all others.
+            # Blame the only call to be refused so far, or one that is far larger than all others.
             others = (one.units[TOKENS] for one in self.in_flight if one is not sent)
-            return self._refused_calls < 2 or 2 * sent.units[TOKENS] > 3 * max(
-                others, default=1 << 62
-            )
+            return self._refused_calls < 2 or sent.far_exceeds(max(others, default=1 << 62))
         if answer.doubt and sent.is_retry:
             return sent.units[TOKENS] > self._largest_tokens
-        return 2 * sent.units[TOKENS] > 3 * self._largest_tokens
+        return sent.far_exceeds(self._largest_tokens)
 
     def _learn(self, dimension: int, now_ns: int) -> LearnedPace:
         if dimension not in self._learned:
