@@ -2,6 +2,10 @@
 
 Each line is a job's number and a message. Replies may arrive out of order, as funds become
 available. A reservation takes a round trip; settlement needs no reply.
+
+Here the gateway is a worker, the parent or owner is the engine, and a purse is a budget. A job runs
+from `Setup` to `Close` and `Closed`. Each call sends `Reserve` until an offer is `Granted`, and
+then `Settle`. A trial is a call with a low output maximum, which is sent again if its reply is cut.
 """
 
 from __future__ import annotations
@@ -181,7 +185,7 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     providers: dict[str, Provider]
     own: dict[str, TariffEntry]
     tariff_file: str
-    """Tariff file path, for error messages."""
+    """Tariff file path, for error messages. `own` has the file's entries."""
     read_timeout_s: float
     wait_max_s: float = 0
     """How long a call may wait for a rate limit; 0 passes the provider's refusals through."""
@@ -318,7 +322,7 @@ class Forecast(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Reserve(msgspec.Struct, tag="reserve"):
-    """Requests funds before a call is forwarded. May wait for other calls to release funds."""
+    """Offers to send a call for any amount from `least` to `most`. It may wait for those funds."""
 
     id: int
     purse: int
@@ -501,5 +505,4 @@ read_by_owner: Final = msgspec.json.Decoder(tuple[int, ToOwner]).decode
 
 
 def write(job: int, message: ToGateway | ToOwner) -> bytes:
-    """Encodes a job's control message as one line of JSON."""
     return _encoder.encode((job, message)) + b"\n"

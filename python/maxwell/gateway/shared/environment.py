@@ -122,7 +122,6 @@ def is_set_up(environ: Mapping[str, str]) -> bool:
 
 
 def configured_providers(environ: Mapping[str, str]) -> tuple[str, ...]:
-    """Returns the names of the providers that `is_set_up` finds."""
     return tuple(_routed(environ))
 
 
@@ -132,7 +131,6 @@ def is_provider_variable(name: str) -> bool:
 
 
 def is_skipped(provider: str, environ: Mapping[str, str]) -> bool:
-    """Returns whether the user has asked the gateway to leave a provider's variables unchanged."""
     return provider in _skipped(environ)
 
 
@@ -159,7 +157,10 @@ def without_replaced(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def without_keys(environ: Mapping[str, str]) -> dict[str, str]:
-    """Also removes the SDKs' other credentials, for a program that must not call a model itself."""
+    """Like `without_replaced`, but also removes the SDKs' other credentials.
+
+    This is for a program that must not call a model itself.
+    """
     skipped = _skipped(environ)
     settings = filter(None, map(_SDK_SETTING.fullmatch, environ))
     removed = {
@@ -177,7 +178,7 @@ def with_providers(environ: Mapping[str, str], source: Mapping[str, str]) -> dic
     never sees those keys. The settings of platforms that the gateway does not route stay unchanged.
     """
     result = without_replaced(environ)
-    visible = without_replaced(source)
+    visible = without_replaced(source)  # In the end, the rest of `source` is what gets copied.
     for provider, spec in _routed(source).items():
         if provider in _OTHER_PLATFORMS:
             result.pop(_headers_variable(provider), None)
@@ -187,6 +188,7 @@ def with_providers(environ: Mapping[str, str], source: Mapping[str, str]) -> dic
         keys = {name: source[name] for name in _nonempty(spec.credentials, source)}
         result |= keys
         if _needs_real_key(spec, source) and any(environ.get(name) != keys[name] for name in keys):
+            # With an explicit base URL, the gateway replaces the key and the job never gets it.
             variable, suffix = next(iter(spec.addresses.items()))
             result[variable] = spec.address + suffix
     for switch in (SKIP_VARIABLE, CANCEL_VARIABLE, SERVERS_VARIABLE, *_VERTEX_SWITCHES):
@@ -316,7 +318,6 @@ def proxy_exemption(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def _nonempty(names: Iterable[str], environ: Mapping[str, str]) -> list[str]:
-    """Selects the variables that have a value."""
     return [name for name in names if environ.get(name, "").strip()]
 
 
@@ -412,7 +413,6 @@ def _bedrock_provider(settings: Mapping[str, str]) -> Provider:
 
 
 def _url_path(variable: str, url: str, example: str) -> str:
-    """Validates a base URL and returns its path."""
     match = re.fullmatch(r"https?://[^\s/?#@]+(/[^\s?#]*)?", url)
     if match is None:
         raise ConfigError(

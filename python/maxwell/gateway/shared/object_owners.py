@@ -4,6 +4,7 @@ A node's gateway workers and its API process share the file. Records merge in an
 and backups can exchange them. The table `owners` has the records of 0.4.0, which are read in place.
 They never expire, because they do not tell a file from a response. Each change gets the next
 `position`, so a peer asks only for the changes after its cursor.
+When two records of one object and holder merge, `DELETED` wins, or else the later `last_day`.
 """
 
 from __future__ import annotations
@@ -119,7 +120,6 @@ class OwnerFile:
         return database
 
     def close(self) -> None:
-        """Closes the connection, if it is open."""
         if database := vars(self).pop("_database", None):
             database.close()
 
@@ -153,6 +153,5 @@ class OwnerFile:
         return self._database.execute(query, (peer,)).fetchone()[0]
 
     def set_cursor(self, peer: str, position: int) -> None:
-        """Stores the next result of `cursor`."""
         with self._database as database:
             database.execute("REPLACE INTO cursors VALUES (?, ?)", (peer, position))

@@ -71,12 +71,10 @@ class ProviderSpec(msgspec.Struct, frozen=True):
 
     @property
     def credentials(self) -> tuple[str, ...]:
-        """The variables that hold a secret."""
         return self.keys + self.tokens
 
     @property
     def variables(self) -> tuple[str, ...]:
-        """The variables that hold a secret or a base URL."""
         return (*self.credentials, *self.addresses)
 
 
@@ -202,10 +200,8 @@ def named_servers(environ: Mapping[str, str]) -> dict[str, ProviderSpec]:
 
 
 def known_providers(environ: Mapping[str, str]) -> dict[str, ProviderSpec]:
-    """Returns the built-in providers and the named servers."""
     return PROVIDERS | named_servers(environ)
 
 
 def server_variables(environ: Mapping[str, str]) -> frozenset[str]:
-    """Returns the variables that hold the keys and base URLs of the named servers."""
     return frozenset(name for spec in named_servers(environ).values() for name in spec.variables)

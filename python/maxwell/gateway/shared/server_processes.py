@@ -1,4 +1,8 @@
-"""Finds the processes that listen on a loopback address, and reads their CPU time from `/proc`."""
+"""Finds the processes that listen on a loopback address, and reads their CPU time from `/proc`.
+
+`find_server` goes from the address to the listening sockets, and from those to the topmost
+processes that have one open. These are the server's roots, whose descendants count as well.
+"""
 
 from __future__ import annotations
 
@@ -161,6 +165,7 @@ def _identify(address: LoopbackAddress, listeners: frozenset[_Listener]) -> Serv
     ancestors = {os.getpid(), *_ancestors(os.getpid(), stats)}
     links = {f"socket:[{listener.inode}]" for listener in listeners}
     holders = {pid for pid in stats if _has_open(pid, links)}
+    # A holder that started Maxwell is metered without its children, so it hides no other holder.
     pids = _topmost(holders - ancestors, stats) | (holders & ancestors)
     if not pids:
         # Another user's descriptors are unreadable. A service account, such as `ollama`, runs only

@@ -2,6 +2,9 @@
 
 `genai-prices` matches them with `re`, which backtracks and has no timeout. A timeout would also
 make a price depend on the machine's load. So the steps are bounded beforehand, from the syntax.
+
+Each part of a parsed pattern gets a `_Cost`. A part that can match in 3 ways has the rest of the
+pattern tried 3 times, so a sequence is summed from its end, and nested repetition is exponential.
 """
 
 # ruff: noqa: ANN401 - the parser of `re` has no type information
@@ -87,7 +90,7 @@ def _steps(text: str, *, is_search: bool) -> int:
 
 
 class _Estimator:
-    """Each `follow` lists the characters that can come next, or is None if that is unknown."""
+    """Walks the tree that `re` parses. `follow` has the characters that can come next, if known."""
 
     def __init__(self, *, has_flags: bool) -> None:
         self._has_flags = has_flags
@@ -122,11 +125,11 @@ class _Estimator:
                 raise re.error("references to a group are not supported")
 
     def _repeat(self, least: int, most: int, body: Any, *, follow: str | None) -> _Cost:
-        most = min(most, least + NAME_LENGTH_MAX)
+        most = min(most, least + NAME_LENGTH_MAX)  # No name has room for more repetitions.
         first = _first(body.data, None)
         after_body = None if first is None or follow is None else first + follow
         cost = self.sequence(body, follow if most <= 1 else after_body)
-        if cost.ways > 1:
+        if cost.ways > 1:  # Every repetition multiplies the ways. More powers would exceed the cap.
             tries = sum(cost.ways**count for count in range(min(most, _STEPS_MAX.bit_length()) + 1))
             return _capped(tries * (cost.steps + 1), tries)
         steps = (most + 1) * (cost.steps + 1)

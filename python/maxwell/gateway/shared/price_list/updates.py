@@ -50,7 +50,6 @@ def check_published(data: bytes, *, is_fresh: bool) -> StoredList:
     """Checks a list, and returns it in the form for `store_list`.
 
     Args:
-        data: the list as published.
         is_fresh: whether it has just come from its publisher.
 
     Raises:
@@ -158,7 +157,6 @@ def _changes(old: PriceList, new: PriceList) -> PriceChanges:
 
 
 def check_value_count(data: bytes) -> None:
-    """Raises `ValueError` if JSON has too many values to decode."""
     if sum(map(data.count, (b",", b"[", b"{"))) > _VALUES_MAX:
         raise ValueError(f"it has more than {_VALUES_MAX:,} values")
 
