@@ -57,7 +57,11 @@ def marker_key(api: ApiAdapter, request: ModelRequest, upstream: Upstream) -> st
 
 
 class CacheDiscount(CallDiscount):
-    """One call's cache markers. Without `--discount cache`, the policy runs but sends none."""
+    """One call's cache markers. Without `--discount cache`, the policy runs but sends none.
+
+    `plan` sets `is_active` if the call is to get markers, and `on_reserved` may clear it again.
+    `on_usage` then records what they saved, or, with the option off, what they would have saved.
+    """
 
     words = ("cache", "caching")
 
@@ -105,7 +109,6 @@ class CacheDiscount(CallDiscount):
         return replace(needs, markers=self._places)
 
     def on_rejected(self) -> None:
-        """Counts the call as one whose markers failed."""
         self._is_rejected = True
 
     def on_usage(

@@ -46,7 +46,11 @@ class _OpenCall:
 
 
 class BudgetClient:
-    """Sends one job's budget requests to the process that holds the budget."""
+    """Sends one job's budget requests to the engine. `billing_ipc` explains each message.
+
+    `_calls` has each reservation from its request to its settlement. When the job ends, `end` names
+    the tasks that await a provider, and `close` reports the requests that never had an answer.
+    """
 
     def __init__(self, channel: ControlChannel, job: int) -> None:
         self._channel = channel
@@ -114,14 +118,12 @@ class BudgetClient:
         return await self._channel.request(self._job, request)
 
     async def reuse(self, purse: int, call: CallRecord, exchange: str, duration_ns: int) -> Granted:
-        """Asks to answer a call from a transcript."""
         if self._is_ended:
             raise asyncio.CancelledError
         request = Reuse(next(self._request_ids), purse, call, exchange, duration_ns)
         return await self._channel.request(self._job, request)
 
     async def extend(self, number: int, most: Amount, least: Amount) -> Granted:
-        """Requests more funds for a call in flight."""
         request = Extend(next(self._request_ids), number, most, least)
         return await self._channel.request(self._job, request)
 
@@ -132,7 +134,6 @@ class BudgetClient:
         key: str,
         requires: tuple[bool, bool],
     ) -> Granted:
-        """Requests a sub-budget: a share of the run's budget with a separate API key."""
         request = Split(next(self._request_ids), purse, *ceilings, key, requires)
         return await self._channel.request(self._job, request)
 

@@ -87,7 +87,6 @@ class CallBounds:
         return self.input_tokens > _COUNT_FROM_TOKENS
 
     async def find_digest(self) -> None:
-        """Sets `digest`, if the request is large enough."""
         if self.parsed.input_tokens > _COUNT_FROM_TOKENS and not self.digest:
             digests = partial(prefix_digests, history_key=self.api.history_key, count=1)
             self.digest = next((key for key, _ in await with_history(self.parsed, digests)), "")
@@ -122,14 +121,14 @@ class CallBounds:
         return self._bounds[key]
 
     def unchanged_bound(self, usual: CostBound) -> CostBound | None:
-        """Returns the bound if the gateway adds no output maximum, if known and above `usual`."""
+        """Bounds the request without an added maximum; None if unknown or not above `usual`."""
         if self._own_output_max is None or self._own_output_max <= usual.longest:
             return None
         maximum = self.parsed.earlier_tokens_min + self._own_output_max
         return self.bound(None, output_tokens=maximum)
 
     def can_exceed(self, output_tokens: int) -> bool:
-        """Returns whether only a maximum in the request keeps the reply within a length."""
+        """Returns whether the reply could be longer than this unless the gateway sets a maximum."""
         return self._own_output_max is None or output_tokens < self._own_output_max
 
     def clear(self) -> None:
@@ -163,7 +162,7 @@ class CallBounds:
         self.input_tokens = min(self.input_tokens, tighter or self.input_tokens)
 
     def _find_own_output_max(self) -> int | None:
-        """Returns the known bound on a reply that its request's maximum does not set."""
+        """Returns the reply's bound if the model's own limit sets it, rather than the request."""
         parsed = self.parsed
         is_honored = self.upstream.honors_maximum(parsed)
         if parsed.is_partial:
@@ -177,7 +176,7 @@ class CallBounds:
         return self._terms_of(parsed.model).own_output_max
 
     def _is_offered(self, value: str) -> bool:
-        """Returns whether an account could default to a value of the request's open setting."""
+        """Returns whether an account could default to this value of the request's open setting."""
         setting = self.parsed.open_setting
         if setting != "service_tier":
             return True

@@ -62,6 +62,9 @@ def lacks_capacity(status: int, answer: Answer, error: str) -> bool:
 class FlexDiscount(CallDiscount):
     """One call's use of a flex tier.
 
+    Each try runs within `attempt`. An error goes to `retries_after`, which sets the next `pause` or
+    clears `is_active`. `on_failed` also clears it, but only when that attempt is over.
+
     Attributes:
         is_queued: whether the provider may be holding the request, so that silence is normal.
         has_failed: whether the current attempt has failed at the tier, and may have been billed.
@@ -178,7 +181,7 @@ class FlexDiscount(CallDiscount):
             await self._wait.pause_for_flex(pause_s)
 
     def on_headers(self, headers: Mapping[str, str]) -> None:
-        """Takes in the headers of a reply, which may be alone in stating its tier."""
+        """Notes the tier in a reply's headers, because its body may not state one."""
         self._header_tier = headers.get(_TIER_HEADER, "").lower()
 
     def stated_tier(self, usage: Usage) -> str:

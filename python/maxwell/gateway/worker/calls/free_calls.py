@@ -55,7 +55,6 @@ async def forward_free(
     """Forwards an unbilled request and, if it changes a stored conversation, tracks the size.
 
     Args:
-        data: the request's body.
         is_direct: whether long responses are relayed as they arrive, and the provider's URLs
             are replaced with the gateway's. That needs a client with a direct connection.
 
@@ -187,7 +186,6 @@ async def _stream(client: ClientStream, start: bytes, rest: AsyncIterator[bytes]
 
 
 def _with_results_urls(request: Request, upstream: Upstream, body: bytes) -> bytes:
-    """Points the `results_url` of each batch at the gateway."""
 
     def rewrite(match: re.Match[bytes]) -> bytes:
         path = upstream.gateway_path(match[2].decode())

@@ -59,8 +59,9 @@ class OutgoingBody:
     An attempt calls `encode` before each send, and sends again while `adjust` returns True.
 
     Args:
-        rationed_max: the highest output maximum to add, if calls are waiting for tokens.
-        may_ration: whether the call may go out as a trial to share a rate limit.
+        rationed_max: the highest output maximum to add, if calls wait at a limit on tokens. Such a
+            limit may count the maximum, so a lower one lets more calls start.
+        may_ration: whether the call may go out as a trial for that purpose.
 
     Attributes:
         limit: the most output that the request allows; None if no budget depends on it.
@@ -136,7 +137,6 @@ class OutgoingBody:
         return self._request.output_tokens is not None and not self.is_lowered
 
     def has_reached_own_max(self, usage: Usage) -> bool:
-        """Returns whether the program's own output maximum ended a reply."""
         if not self.has_own_max:
             return False
         if usage.has_stop_reason:
@@ -144,7 +144,6 @@ class OutgoingBody:
         return 0 < (self._request.output_tokens or 0) <= usage.total("output_tokens")
 
     async def encode(self) -> bytes:
-        """Returns the body with the current parameters."""
         request, limit = self._request, self.limit
         if request.form:
             return request.form

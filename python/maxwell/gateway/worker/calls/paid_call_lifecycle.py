@@ -14,6 +14,10 @@ The path is `run`, `_run_attempts`, `_attempt`, `_forward`, and then `_stream` o
 `_settle_ended`, `_settle_broken` and `_settle_cancelled` choose a charge by how the response
 stopped. The other `_settle_…` methods each make one kind of charge. Several may be tried in turn,
 until one has set `_is_settled`. A `finally` in `_stream` or `_attempt` is the last resort.
+
+`_is_sent` says whether the provider may bill the attempt. `_client` stays None while `_waiting`
+withholds the reply, and only then can the attempt be replaced: `_defer` raises `Declined` at once,
+while `_note_cut` and `_note_flex_failure` mark the attempt for `_resend_if_due`, after its charge.
 """
 
 from __future__ import annotations
@@ -111,7 +115,7 @@ class PaidCall:
     """One billed model API call. `run` settles each reservation exactly once, even on failure.
 
     Args:
-        probe_terms: rates to use for the reservation if the gateway itself initiates the call.
+        probe_terms: the rates to reserve at for a probe, a call that the gateway itself initiates.
         is_limited: whether the call's budget has a limit.
         require_bound: set under a soft limit. If a hard one applies after all, it prepares the
             request for that, or raises a `Refusal`.
@@ -146,7 +150,6 @@ class PaidCall:
         self._protocol = route.protocol
         self._waiting = WaitingClient(request, route, parsed)
         self._client: ClientStream | None = None
-        """Set once the client gets the events of the current attempt."""
         self._conversation: ConversationCall | None = None
         self._flex: FlexDiscount | None = None
         self._reply = Reply()
@@ -169,7 +172,6 @@ class PaidCall:
         self._output: OutputEstimate | None = None
         """Follows the response while the provider has the request."""
         self._is_sent = True
-        """False while no provider can be working on the request."""
         terms_of: Callable[[str | None], ModelRates] = (
             upstream.terms if probe_terms is None else lambda _: probe_terms
         )
@@ -332,7 +334,7 @@ class PaidCall:
                 self._settle_unknown(failed=True)
 
     def _refuse_as_unrecorded(self) -> NoReturn:
-        """Comes after the reservation, so that the job's own limits refuse a call as they did."""
+        """Ends an offline call. It reserves first, so that limits act as in the recorded run."""
         record = replace(self._record, failed=True, refused=True, is_unrecorded=True)
         self._settle(replace(record, reason=UNRECORDED))
         raise Refusal("request", UNRECORDED, is_recorded=True)
@@ -404,7 +406,6 @@ class PaidCall:
         return reply.status == 200 and (self._parsed.is_stream or "stream" in self._path.lower())
 
     def _record_attempt(self, record: CallRecord, *, is_withheld: bool) -> None:
-        """Adds the attempt to the job's transcript, if it has one."""
         if self._recording is None:
             return
         is_whole = self._is_read
@@ -514,6 +515,7 @@ class PaidCall:
             state.usage = self._api.read_header_usage(reply.headers)
         if reply.status < 300 and (state.usage is None or state.usage.is_placeholder):
             self._estimate.output.add_body(body)
+        # Without a length or chunks, a dropped connection shows only in the JSON's missing end.
         is_cut = not (reply.is_framed or state.usage or self._parsed.is_media) and (
             not body.rstrip().endswith((b"}", b"]"))
         )
@@ -584,7 +586,8 @@ class PaidCall:
     async def _relay_events(
         self, reply: Response, client: ClientStream, reader: StreamReader
     ) -> None:
-        # A refusal may follow the preamble, and only its end shows that a trial is whole.
+        # A refusal may follow a stream's first events, so they are withheld until there is content.
+        # A trial is withheld to its end, because only that shows whether it was cut.
         is_trial, output = self._body.is_trial, self._estimate.output
         may_be_replaced = is_trial or self._wait.may_wait or self._bounds.is_flex
         if not (may_be_replaced or self._waiting.has_announced_role):
@@ -681,7 +684,7 @@ class PaidCall:
         elif state.failed or not (state.finished or state.complete):
             await self._settle_broken(state)
         elif not self._settle_reported(state):
-            if self._parsed.is_stream:  # The provider has to be asked after all.
+            if self._parsed.is_stream:  # Later streams will have to ask for their usage.
                 self._upstream.sends_usage = False
             if self._is_probe:  # Its model may have no price.
                 self._settle_unknown(failed=False)

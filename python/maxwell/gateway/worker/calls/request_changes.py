@@ -31,7 +31,6 @@ class Needs(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     Attributes:
         usage: whether a stream has to be asked for its usage.
-        tier: the service tier.
         is_flex: whether to ask for the flex tier instead.
         output_max: the most new output tokens. A lower maximum in the request is kept.
         chat_keys: the names under which the provider accepts a chat's maximum.

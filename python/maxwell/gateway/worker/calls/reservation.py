@@ -205,7 +205,11 @@ class Reserver:
         raise AssertionError("BUG: a final offer was neither granted nor refused")
 
     def _priced(self, offer: _Offer, cut_tokens: int) -> _Offer | None:
-        """Returns an offer with its amounts, or None if it is not worth making."""
+        """Returns an offer with its amounts, or None if it is not worth making.
+
+        Later modes accept less: `least` has one search unless the offer is `immediate`, and no
+        markers if it is `final`. After a cut trial, it must cover more than `cut_tokens`.
+        """
         bound, mode = offer.bound, offer.mode
         if _fits_only_unmarked(bound, self._cost_left) and not offer.awaits_markers:
             if mode == "immediate":

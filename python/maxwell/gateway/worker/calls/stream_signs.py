@@ -47,8 +47,9 @@ class Sign(NamedTuple):
 
     Attributes:
         event: the encoded event, or a comment if every event could harm the client.
-        after_s: how long an open stream gets comments instead.
-        allows_trial: whether the program sees the event, and loses nothing by it.
+        after_s: how long an open stream gets comments before the first such event.
+        allows_trial: whether the event keeps the client waiting without harm, so that a whole reply
+            may be withheld. A trial needs that, because it is sent again if its reply is cut.
         role_event: replaces the first event, for clients that need a role in the first chunk.
             Others join the roles of all chunks, so the reply then goes out `without_role`.
         copies_identity: whether the client takes the reply's ID and model from the first chunk,
@@ -108,7 +109,6 @@ def chunk_like(withheld: bytes | bytearray) -> bytes:
 
 
 def without_role(withheld: bytes) -> bytes:
-    """Removes the first choice's role from the beginning of a chat."""
     for match in _DATA.finditer(withheld, 0, _PREAMBLE_BYTES_MAX):
         chunk = as_object(decode(match[1])) if b'"role"' in match[1] else {}
         for choice in as_objects(chunk.get("choices")):

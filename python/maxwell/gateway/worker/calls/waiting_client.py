@@ -60,6 +60,10 @@ class WaitingClient:
 
     An interim response is the better sign of life, because any status can follow it. Other clients
     get the headers of the stream, and then comments or events if their protocol has harmless ones.
+
+    The client has first had no headers, then `is_open`, and finally `is_released`. It may skip the
+    second state, which `open_early` or a silence starts. Each attempt's stream goes through `begin`
+    and `withhold`, and ends in `discard` if it is replaced, or in `release` if the client gets it.
     """
 
     def __init__(self, request: Request, route: Route, parsed: ModelRequest) -> None:
@@ -201,7 +205,6 @@ class WaitingClient:
         return hold_bytes(len(data))
 
     def discard(self) -> None:
-        """Drops what has been withheld."""
         if self._stream is None:
             return
         if self._timer is not None:

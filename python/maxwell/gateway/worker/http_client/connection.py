@@ -49,7 +49,11 @@ class Receiver(Protocol):
 
 
 class ProviderConnection:
-    """A socket and its TLS sessions. It is read from the start, so that its end is noticed."""
+    """A socket and its TLS sessions. It is read from the start, so that its end is noticed.
+
+    `send` encrypts a request in batches, from `_unsent` to `_records`, which `_write` sends. What
+    arrives goes through `_deliver` to the `receiver`. A proxy over TLS adds an outer session.
+    """
 
     def __init__(self, connected: socket.socket, sessions: list[TlsSession]) -> None:
         self._socket = connected
@@ -58,7 +62,6 @@ class ProviderConnection:
         self._poller: asyncio.AbstractEventLoop | StreamPoller | None = None
         self._unsent: bytes | memoryview = b""
         self._records: Sequence[bytes | memoryview] = ()
-        """Encrypted bytes that precede `_unsent`."""
         self._alarm: asyncio.TimerHandle | None = None
         self._alarm_at = 0.0
         self._is_writing = False
@@ -71,7 +74,6 @@ class ProviderConnection:
 
     @property
     def is_sending(self) -> bool:
-        """Whether some of the request has not been written."""
         return bool(self._records or self._unsent)
 
     def read_with(self, poller: asyncio.AbstractEventLoop | StreamPoller | None) -> None:
@@ -96,7 +98,6 @@ class ProviderConnection:
         self._is_reused, self._is_answered = True, False
 
     def send(self, head: bytes, body: bytes) -> None:
-        """Starts to write a request."""
         if len(body) <= _JOINED_BYTES_MAX:
             self._encrypt([head + body], is_large=False)
         else:

@@ -51,11 +51,7 @@ def basic_credentials(url: URL) -> str:
 
 
 class Dialer:
-    """Opens one pool's connections.
-
-    Args:
-        tls: returns the context that verifies certificates.
-    """
+    """Opens one pool's connections. `tls` returns the context that verifies certificates."""
 
     def __init__(self, tls: Callable[[], ssl.SSLContext]) -> None:
         self._tls = tls

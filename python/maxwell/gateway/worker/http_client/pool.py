@@ -52,7 +52,6 @@ class IdleLimits:
         return min(limit_s, _before(int(stated[1]))) if stated else limit_s
 
     def on_closed(self, origin: _Origin, idle_s: float) -> None:
-        """Records that a server has closed an idle connection."""
         if len(self._observed) >= _ORIGINS_MAX:
             self._observed.clear()
         # A close soon after a response may be an accident, so it is soon forgotten.
@@ -61,11 +60,7 @@ class IdleLimits:
 
 
 class UpstreamPool:
-    """The connections to providers of one job, or of jobs that may trust each other.
-
-    Args:
-        tls: returns the context that verifies providers' certificates.
-    """
+    """The connections to providers of one job, or of jobs that may trust each other."""
 
     def __init__(
         self,
@@ -126,13 +121,15 @@ class UpstreamPool:
                 return response
 
     def close(self) -> None:
-        """Closes the idle connections."""
         for connection in [one for idle in self.idle.values() for one in idle]:
             connection.abort()
 
 
 class _Idle:
-    """A connection between requests. It ends on a timeout, or if its descriptor is needed."""
+    """A connection between requests, which adds itself to its pool when a response releases it.
+
+    It ends on a timeout, or if its file descriptor is needed, for which it is listed as `spare`.
+    """
 
     def __init__(
         self, pool: UpstreamPool, origin: _Origin, connection: ProviderConnection, keep_alive: str

@@ -34,6 +34,10 @@ _CONTROLS_TO_SPACES: Final = bytes.maketrans(bytes([*range(32), 127]), b" " * 33
 class Response:
     """The response to one request. Close it when done.
 
+    After `request`, the socket's callback buffers the body in `on_data`, and wakes the task that
+    waits in `read_head` or `chunks`. While that task waits, a shortcut may put a `TextRelay` on the
+    socket, which sends plain text events straight to the client without waking it.
+
     Args:
         timeout_s: how long the provider may be silent while the response is awaited.
         release: takes the connection back with the `Keep-Alive` header, if it can be reused.
@@ -73,17 +77,14 @@ class Response:
 
     @property
     def has_begun(self) -> bool:
-        """Whether the provider has sent anything."""
         return self._head_bytes > 0
 
     @property
     def content_type(self) -> str:
-        """The media type, without its parameters."""
         return self.headers.get("Content-Type", "").partition(";")[0].strip().lower()
 
     @property
     def content_length(self) -> int:
-        """The announced size of the body, or 0."""
         text = self.headers.get("Content-Length", "").strip()
         return int(text) if text.isascii() and text.isdecimal() else 0
 
@@ -94,7 +95,6 @@ class Response:
         return "Content-Length" in self.headers or coding.strip().lower() == "chunked"
 
     def request(self, connection: ProviderConnection, head: bytes, body: bytes) -> None:
-        """Takes over a connection, and sends the request."""
         self._connection, connection.receiver = connection, self
         self._heard_at = time.monotonic()
         connection.set_alarm(self._heard_at + self._timeout_s)

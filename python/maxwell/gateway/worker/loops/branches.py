@@ -79,8 +79,7 @@ class RecentSteps:
         self._counted_actions = 0
 
     def add(self, action: Fingerprint, result: Fingerprint) -> Novelty:
-        """Measures a step and remembers it."""
-        known = self._hashes
+        known = self._hashes  # The five `hashes` below, for each recent step.
         if progress := self._progress(action, result):
             result = replace(
                 result,
@@ -102,7 +101,11 @@ class RecentSteps:
         return Novelty(bits, is_stale, is_repeat)
 
     def _progress(self, action: Fingerprint, result: Fingerprint) -> tuple[int, ...]:
-        """Returns those of a result's counters that do not just count the harness's steps."""
+        """Returns the counters in a result that show progress, and so make the step new.
+
+        A counter that moves by one may only count the harness's steps. It is left out if it is set
+        apart from the tool's output, or has kept pace through `_HARNESS_ACTIONS` other actions.
+        """
         before, self._counters = self._counters, result.counters
         others = tuple(n for n in result.counters if n - 1 not in before and n + 1 not in before)
         if others == result.counters:
@@ -145,7 +148,7 @@ class Branch:
         return self._stale if self._stale and self._stale.steps >= LOOP_STEPS else None
 
     def advance(self, step: Step, now_ns: int) -> None:
-        """Takes in the step that a request reports."""
+        """Extends or ends the run of stale steps. A run of rapid repeats makes it a runaway."""
         action, tools = step.action, step.tools
         if action is None and step.reference:
             action, tools = self._stored_action, self._stored_tools
@@ -168,7 +171,6 @@ class Branch:
         )
 
     def settle(self, step: Step, record: CallRecord, reply: Reply, now_ns: int) -> None:
-        """Takes in the outcome of the latest request."""
         self._last_cost += record.used
         self._answered_ns = now_ns
         if not record.failed and (reply.id or step.is_named):
@@ -200,6 +202,7 @@ class Branches:
         index, previous = self._index, step.previous
         for key in _place_keys(previous, name):
             if alike := index.get(key) or index.get(~key):
+                # Take the newest branch with the rarest of the reply's marks, or else of `alike`.
                 replied = filter(None, (index.get(hash((key, mark))) for mark in step.marks))
                 match = next(reversed(min(replied, key=len, default=alike)))
                 # Of several samples of one request, the first carries the history.
@@ -227,7 +230,6 @@ class Branches:
         self.put(branch, [*keys, failed_key(step, name)])
 
     def put(self, branch: Branch, keys: Iterable[int]) -> None:
-        """Replaces the keys of a branch."""
         self._remove(branch)
         branch.keys = tuple({*keys, *branch.refused_keys})
         if not branch.conversation.name:

@@ -39,7 +39,7 @@ class Conversations:
         held_microusd: by conversation, the most that its calls in flight may cost.
         inherited_microusd: by named conversation, what an earlier process has spent in it, without
             the replies that this one has reused. Those count only once.
-        waiters: by conversation, the calls that wait for those.
+        waiters: by conversation, the calls that wait for others to release held funds.
         searches: by first message, the latest `ConversationState.searches`, which is the maximum
             of web searches as `(requested, sent)`. A request that continues from an earlier reply
             than the latest starts a conversation without its own, and so uses this one.
@@ -200,12 +200,12 @@ class ConversationCall:
             )
         elif self._job.may_soften and self.left_microusd > self.state.spent_microusd:
             reason += "; --soft-limit sends such a call, but can exceed the limit"
-        if self.state.spent_microusd:  # Otherwise nothing tells it from a sample that costs less.
+        # Before any spending, a lasting refusal could hit a cheaper sample with the same prompt.
+        if self.state.spent_microusd:
             self.state.refusal = reason
         return reason
 
     def settle(self, record: CallRecord, reply: Reply) -> None:
-        """Takes in the outcome of an attempt."""
         self.state.spent_microusd += record.used.cost_microusd
         self._set_held(0)
         if (step := self._latest_step) is not None:
@@ -245,7 +245,6 @@ class ConversationCall:
 
     @property
     def left_microusd(self) -> int:
-        """The amount that remains under the conversation's limit."""
         return max(0, (self._job.limit_microusd or 0) - self.state.spent_microusd)
 
     def _set_held(self, microusd: int) -> None:
@@ -266,7 +265,7 @@ class ConversationCall:
             await released.wait()
         finally:
             wait.unwatch()
-        if released in (waiting := waiters.get(self.state.number, [])):
+        if released in (waiting := waiters.get(self.state.number, [])):  # The deadline woke it.
             waiting.remove(released)
             text = f"other calls of {_title(self.state)} hold the rest of --conversation-spend-max"
             raise Refusal("busy", text)

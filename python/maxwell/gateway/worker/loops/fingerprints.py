@@ -171,7 +171,7 @@ def _is_aside(counter: re.Match[str]) -> bool:
 
 
 def _may_have_counter(text: str) -> bool:
-    """Is much faster than a search for `_COUNTER`."""
+    """Rules most texts out, much faster than a search for `_COUNTER`."""
     return any(map(text.lower().replace("return", "").__contains__, _COUNTER_HINTS))
 
 
@@ -184,7 +184,7 @@ def failure_hash(result: Fingerprint) -> int | None:
     if not _FAILURE.search(text[:_HEAD_LENGTH].lower()):
         return None
     ends, middle = _split(text, _FAILURE_EDGE_LENGTH)
-    masks = ends.count("\0")
+    masks = ends.count("\0")  # Each mask is a NUL. A pattern that would add too many is not used.
     for pattern, mask in ((_TOKEN, _mask_token), (_NUMBER, _mask_number)):
         masked = pattern.sub(mask, ends)
         if masked.count("\0") - masks <= _FAILURE_NOISE_MAX:

@@ -138,6 +138,7 @@ def latest_step(operation: str, body: Json, encoded: EncodedHistory | None = Non
 
 
 def _span(history: _History, end: int, opening: int) -> _Span:
+    """Reads the step before `end`: the model's messages up to `middle`, and then their result."""
     middle = _run_start(history, end, from_model=False)
     start = _run_start(history, middle, from_model=True)
     result = content_text(history.objects(middle, end)) if end else ""

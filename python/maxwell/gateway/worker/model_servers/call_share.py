@@ -88,7 +88,7 @@ class CallShare:
         return self._gpus is not None and self._gpus.has_metered_since(self._start.read_at_ns)
 
     def gpu_labels(self) -> list[str]:
-        """Returns the additions to the call's energy source."""
+        """Returns the notes about the cards that the call's bill adds to its energy source."""
         return [] if self._gpus is None else self._gpus.labels_since(self._start.read_at_ns)
 
     def poll(self) -> int:
@@ -141,6 +141,7 @@ class CallShare:
         )
 
     def _advance_gpus(self, state: _State, calls: int) -> _State:
+        """Adds to the GPU total if this gateway is its reader, or can take over as that."""
         if self._gpus is None:
             return state
         server_uj, now_ns = self._gpus.total_uj(), time.monotonic_ns()

@@ -1,4 +1,8 @@
-"""Finds the GPUs that a model server uses, and sums their energy above idle."""
+"""Finds the GPUs that a model server uses, and sums their energy above idle.
+
+One `_HostGpus` polls every card. Each server's `ServerGpus` adds up the readings of the cards that
+run its processes, and keeps labels: notes on the bill that say how reliable the figure is.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +58,6 @@ class ServerGpus:
         """When the server was last seen on a card whose energy counts."""
 
     def total_uj(self) -> int:
-        """Takes in the latest readings and returns the total."""
         readings = {uuid: self._monitor.reading(uuid) for uuid in self._uuids}
         if readings != self._readings or self._monitor.inventory is not self._inventory:
             self._update(readings)
@@ -75,11 +78,9 @@ class ServerGpus:
         )
 
     def has_metered_since(self, moment_ns: int) -> bool:
-        """Returns whether any of the server's cards has been metered since a moment."""
         return self._metered_ns is not None and self._metered_ns >= moment_ns
 
     def labels_since(self, moment_ns: int) -> list[str]:
-        """Returns the additions to the energy source of a call that started at a moment."""
         return [label for label, at_ns in self._labelled_ns.items() if at_ns >= moment_ns]
 
     def check(self) -> None:

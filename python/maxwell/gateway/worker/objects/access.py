@@ -38,7 +38,11 @@ _LISTS: Final = re.compile(r"GET /responses/\S+|(?:GET|POST) /conversations/[^/]
 
 
 class ObjectAccess:
-    """One request of a holder. Call `check` first, and record each ID before the client sees it."""
+    """One request of a holder. Call `check` first, and record each ID before the client sees it.
+
+    A request's IDs are `loaded` if the provider would fetch them, which needs ownership, or else
+    only `echoed`. New IDs in the reply become the holder's, in `record_call` or `record_free`.
+    """
 
     def __init__(self, owner: ObjectOwner, request: Request, route: Route) -> None:
         self._owners = shared_owners(owner.file, owner.node_socket)
@@ -132,7 +136,7 @@ class ObjectAccess:
             return set()  # The request has taken effect, so it must not be retried.
 
     def _current(self, records: list[Record]) -> list[Record]:
-        """Applies the rule that a Gemini file's name is its latest uploader's, and only there."""
+        """Gives a Gemini file's name to its latest uploader. Other providers ignore such files."""
         latest: dict[int, Record] = {}
         if GEMINI in (self._route.provider, self._route.protocol):
             by_time = sorted(records, key=lambda record: record.last_day)

@@ -165,7 +165,7 @@ def _read_field(found: References, name: str, value: object) -> list[Json]:
 
 
 def _is_whole(item: Json, *, is_stateless: bool) -> bool:
-    """Returns whether an input item brings its content with it."""
+    """Returns whether an input item has its content with it, so that its ID loads nothing."""
     kind = item.get("type")
     if kind == "reasoning":
         return bool(item.get("encryptedcontent") or item.get("content"))

@@ -110,7 +110,6 @@ class ModelRequest(msgspec.Struct, kw_only=True):
         is_media: whether the endpoint generates images or speech, or transcribes audio.
         characters: the length of the text, if the model is billed by the character.
         form: the multipart body to forward. If it is set, `body` has only the `FORM_FIELDS`.
-        labels: the labels in the body.
     """
 
     body: Json
@@ -164,7 +163,6 @@ class ModelRequest(msgspec.Struct, kw_only=True):
 
     @property
     def models(self) -> list[str]:
-        """Every model that the request names."""
         if not self.attempts:
             return [self.model]
         return [self.model, *(a.model for a in self.attempts if a.model is not None)]
@@ -182,7 +180,6 @@ class ModelRequest(msgspec.Struct, kw_only=True):
 
     @property
     def has_fallbacks(self) -> bool:
-        """Whether the provider may fall back to a different model."""
         return any(attempt.model != self.model for attempt in self.attempts)
 
     def output_within(self, maximum: int) -> int:
@@ -198,7 +195,6 @@ def parse_request(
     """Parses a request body.
 
     Args:
-        data: the body as received.
         model: the name in the URL, if there is one.
         history: the messages in `data`, if they may stay encoded.
 
@@ -268,11 +264,7 @@ def likely_input_tokens(request: ModelRequest) -> int:
 def parse_form_request(
     api: ApiAdapter, content_type: str, data: bytes, model: str | None
 ) -> ModelRequest:
-    """Parses a multipart request body; see `parse_request`.
-
-    Raises:
-        Refusal: the request is invalid.
-    """
+    """Parses a multipart request body, and raises the same errors as `parse_request`."""
     parts = parse_form(content_type, data)
     fields: Json = {}
     for name, content, _ in parts:

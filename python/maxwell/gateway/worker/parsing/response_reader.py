@@ -83,7 +83,8 @@ class StreamReader:
     """Follows a streamed response, and turns its chunks into the bytes for the client.
 
     An event that differs from the one before only in its text matches that one's `template`. It is
-    counted and forwarded, but not decoded.
+    counted and forwarded, but not decoded. Such events collect in `_undecoded`, and are added to
+    the reply in bulk. Any other event is decoded by `_process`, and may become the next template.
 
     Args:
         recorded: gets the events for the job's transcript.
@@ -122,7 +123,6 @@ class StreamReader:
 
     @property
     def state(self) -> StreamState:
-        """The usage and the outcome so far."""
         return self._tracker.state
 
     @property

@@ -40,7 +40,6 @@ class _BufferingSplitter:
 
     @property
     def is_between_events(self) -> bool:
-        """Whether no part of an event is buffered."""
         return not self._buffer
 
     def rest(self) -> bytes:
@@ -57,11 +56,7 @@ class EventSplitter(_BufferingSplitter):
         self._searched = 0
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Buffers data and returns the complete events.
-
-        Raises:
-            TooLong: An event exceeds 32 MiB.
-        """
+        """Buffers data and returns the complete events, or raises `TooLong`."""
         self._buffer += data
         events: list[bytes] = []
         begin = 0
@@ -103,7 +98,6 @@ type Splitter = EventSplitter | MessageSplitter
 
 
 def splitter_for(content_type: str) -> Splitter:
-    """Returns a new splitter for one of `STREAM_TYPES`."""
     if content_type == aws_event_stream.CONTENT_TYPE:
         return MessageSplitter()
     return EventSplitter(is_ndjson=content_type == _NDJSON)
@@ -129,7 +123,6 @@ class UsageTracker:
     """Extracts token usage from a response stream as it is forwarded.
 
     Args:
-        api: the protocol adapter that parses the events.
         hides: whether to remove what `include_usage` adds: a chunk without choices, and a null
             `usage` in the others. Servers send usage beside choices unasked, so that stays.
         may_send_usage: whether the server may relay a provider that needs no asking. Null then

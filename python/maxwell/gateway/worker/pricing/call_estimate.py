@@ -52,6 +52,9 @@ def is_provoked(state: StreamState) -> bool:
 class CallEstimate:
     """Estimates the cost of one request. Create it when the request is sent.
 
+    `output` estimates what was generated. For the input, the best figure available is used: the
+    stream's own report, the provider's count, an estimate from the text, or the reserved bound.
+
     Args:
         limit: the output token limit that the gateway sent.
     """

@@ -39,7 +39,7 @@ _BODY_TEXT: Final = re.compile(
     rb'"(?:%b)": ?"(%b)"|"(?:args|arguments|input)": ?(\{.*)' % (TEXT_KEYS, STRING_CONTENT),
     re.DOTALL,
 )
-"""Outside a stream, so does Claude, and the object may span lines."""
+"""Outside a stream, Claude also sends arguments as an object, which may span lines."""
 _RESPONSE_TEXT: Final = re.compile(rb'"(?:%b)": ?"(%b)"()' % (TEXT_KEYS, STRING_CONTENT))
 """OpenAI's Responses have no such objects, but repeat tool schemas that may look like them."""
 _IS_RESPONSE: Final = re.compile(rb'"object": ?"response"|"type": ?"response\.')
@@ -103,11 +103,9 @@ class OutputEstimate:
 
     @property
     def has_text(self) -> bool:
-        """Whether the response has shown generated text."""
         return self._text_bytes > 0
 
     def elapsed_s(self) -> float:
-        """Returns the time since the request was sent."""
         return self._clock() - self._sent_at
 
     def silent_s(self) -> float:
@@ -162,6 +160,9 @@ class OutputEstimate:
 
     def tokens(self, notice_s: float = 0, *, may_be_withheld: bool = False) -> int:
         """Returns each choice's text plus what may be unseen, and at least one token per byte.
+
+        After 400 bytes in 2 s, with hidden reasoning at 250 tokens a second, that is the larger of
+        400 and 400 / 4 + 500. If all output is visible, only the time of held-back output counts.
 
         Args:
             notice_s: the time for which the provider may still generate.

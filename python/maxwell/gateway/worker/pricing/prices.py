@@ -1,4 +1,9 @@
-"""Computes dollar costs from a model's price list, published or from the user's tariff file."""
+"""Computes dollar costs from a model's price list, published or from the user's tariff file.
+
+`cost_microusd` prices actual usage, and `rates_microusd` a worst case. Both `_resolve` the rates
+for the call's time and `context`, which has settings such as its service tier, and then multiply by
+factors for an unlisted tier and for the region. `TieredPrices` are unrelated, and go by input size.
+"""
 
 from __future__ import annotations
 
@@ -184,7 +189,6 @@ class Prices:
         ]
 
     def search_microusd(self, at: datetime, *, is_preview: bool) -> Decimal:
-        """Returns the fee for one web search."""
         if self._search_microusd is not None:
             return Decimal(self._search_microusd)
         if is_preview:
@@ -205,8 +209,6 @@ class Prices:
         Args:
             kinds: the rates that may apply to the input and to the output.
             input_tokens: an upper bound on the input.
-            context: settings that change the price.
-            at: the time of the request.
         """
         resolved = self._resolve(context, at)
         key = kinds, bisect_left(resolved.thresholds, input_tokens)

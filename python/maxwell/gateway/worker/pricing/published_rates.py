@@ -270,6 +270,7 @@ def is_named(model: ModelInfo, name: str) -> bool:
 
 
 def _spells_out(clause: MatchLogic, name: str) -> bool:
+    """Returns whether a match rule names this very model, and not just a part of its name."""
     match clause:
         case ClauseOr(or_=parts):
             return any(_spells_out(part, name) for part in parts)

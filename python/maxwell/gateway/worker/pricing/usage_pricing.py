@@ -1,4 +1,8 @@
-"""Prices the usage that a provider reports for a call."""
+"""Prices the usage that a provider reports for a call.
+
+The requested model's rates apply, unless the reply names another: a fallback, or the real name of
+an unlisted model (`_resolve`). The model behind an alias replaces only the price (`_substitute`).
+"""
 
 from __future__ import annotations
 

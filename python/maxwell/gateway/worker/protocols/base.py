@@ -82,7 +82,6 @@ class Usage(msgspec.Struct):
         return bool(self.passes) and not any(any(counts.values()) for _, counts in self.passes)
 
     def total(self, key: str) -> int:
-        """Sums a token count over all passes."""
         total = 0
         for _, counts in self.passes:
             total += counts.get(key, 0)
@@ -161,6 +160,9 @@ class StreamState(msgspec.Struct):
 
 class ApiAdapter(ABC):
     """Base class for adapters that bound and extract the token usage of a billed endpoint.
+
+    `inspect` sees each request, whose `input_tokens` starts at its size in bytes, and corrects that
+    for media and tools. A stream's events go to `read_event`, and the result to `read_usage`.
 
     Attributes:
         operation: the kind of call, as OpenTelemetry's `gen_ai.operation.name`.

@@ -61,6 +61,7 @@ def inspect_headers(request: ModelRequest, headers: Mapping[str, str], *, is_inv
     # An option in the wrong place may be ignored, so it must not lower the price.
     if is_invoke and request.context.get("service_tier") == _DISCOUNTED_TIER:
         del request.context["service_tier"]
+    # A header's dearer tier always counts. Another counts only if `InvokeModel` has no tier left.
     is_dearer = tier != _DISCOUNTED_TIER and not is_standard(tier or "")
     if tier and (is_dearer or (is_invoke and "service_tier" not in request.context)):
         request.context["service_tier"] = tier
@@ -116,7 +117,6 @@ class Converse(ApiAdapter):
         return _count_request(request, {"converse": body}, _COUNT_KEYS)
 
     def is_content(self, event: Json) -> bool:
-        """Returns whether an event has more than the role or an error."""
         return "messageStart" not in event and super().is_content(event)
 
     def read_event(self, state: StreamState, event: Json) -> None:
@@ -167,7 +167,6 @@ class Invoke(ApiAdapter):
         self._plain = PlainText()
 
     def inspect(self, request: ModelRequest) -> None:
-        """Computes a request's token bounds, if its format is known."""
         if (api := self._adapter(request)) is None:
             request.unbounded = f"InvokeModel for {request.model[:80]!r}"
             return
@@ -175,7 +174,6 @@ class Invoke(ApiAdapter):
         request.open_setting = ""  # The model ID determines the geography.
 
     def limit_fields(self, request: ModelRequest, chat_keys: tuple[str, ...]) -> list[FieldPath]:
-        """Returns the output maximum's place in the model's format."""
         api = self._adapter(request)
         return [] if api is None else api.limit_fields(request, chat_keys)
 
@@ -184,7 +182,6 @@ class Invoke(ApiAdapter):
         return _count_request(request, {"invokeModel": {"body": body}}, request.body)
 
     def is_content(self, event: Json) -> bool:
-        """Returns whether an event has content in whichever format the model uses."""
         return (self._messages if "type" in event else self._converse).is_content(event)
 
     def read_event(self, state: StreamState, event: Json) -> None:
@@ -195,7 +192,6 @@ class Invoke(ApiAdapter):
             state.finished = state.complete = True
 
     def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
-        """Extracts token usage in whichever format the response has."""
         reported = as_object(response.get("usage"))
         if "input_tokens" in reported:
             return self._messages.read_usage(request, response)
@@ -240,7 +236,6 @@ class Embed(ApiAdapter):
         return Usage([("", {"input_tokens": tokens})]) if tokens else None
 
     def read_header_usage(self, headers: Mapping[str, str]) -> Usage | None:
-        """Reads Bedrock's own count."""
         return _header_usage(headers, ("input",))
 
 

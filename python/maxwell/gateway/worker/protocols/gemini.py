@@ -85,12 +85,10 @@ class Generate(ApiAdapter):
         add_output_media(request, as_list(config.get("responseModalities")))
 
     def limit_fields(self, request: ModelRequest, chat_keys: tuple[str, ...]) -> list[FieldPath]:
-        """Returns `generationConfig.maxOutputTokens`, as the request spells it."""
         config = spelling(request.body, "generationConfig")
         return [(config, spelling(as_object(request.body.get(config)), "maxOutputTokens"))]
 
     def tier_field(self, request: ModelRequest) -> FieldPath:
-        """Returns `serviceTier`, as the request spells it."""
         return (spelling(request.body, "serviceTier"),)
 
     def count_request(self, request: ModelRequest) -> CountRequest | None:
@@ -104,13 +102,11 @@ class Generate(ApiAdapter):
         return CountRequest(f"/{model}:countTokens", {"generateContentRequest": body}, request.body)
 
     def is_content(self, event: Json) -> bool:
-        """Returns whether a chunk has a candidate's parts, or reports thinking."""
         contents = (as_object(one.get("content")) for one in as_objects(event.get("candidates")))
         has_thought = as_object(event.get("usageMetadata")).get("thoughtsTokenCount")
         return bool(has_thought) or any(content.get("parts") for content in contents)
 
     def read_event(self, state: StreamState, event: Json) -> None:
-        """Records a stream chunk's finish reason and cumulative usage."""
         state.response |= {k: event[k] for k in ("usageMetadata", "modelVersion") if event.get(k)}
         if "candidatesTokenCount" in as_object(event.get("usageMetadata")):
             state.unreported_bytes = 0
@@ -139,7 +135,6 @@ class Embed(ApiAdapter):
     operation = "embeddings"
 
     def inspect(self, request: ModelRequest) -> None:
-        """Computes an upper bound on the total input tokens of an embedding request."""
         request.is_batch = True
         request.input_tokens -= HIDDEN_TOKENS
         for item in (request.body, *as_objects(request.body.get("requests"))):

@@ -85,7 +85,6 @@ class Interactions(ApiAdapter):
     counts_references = False
 
     def implied_model(self, body: Json) -> str:
-        """Returns the agent that selects the models, if there is one."""
         return as_text(body.get("agent"))
 
     def inspect(self, request: ModelRequest) -> None:
@@ -115,12 +114,10 @@ class Interactions(ApiAdapter):
         add_output_media(request, [*formats, *as_list(body.get("responseModalities"))])
 
     def limit_fields(self, request: ModelRequest, chat_keys: tuple[str, ...]) -> list[FieldPath]:
-        """Returns `generation_config.max_output_tokens`, as the request spells it."""
         config = spelling(request.body, "generation_config")
         return [(config, spelling(as_object(request.body.get(config)), "max_output_tokens"))]
 
     def tier_field(self, request: ModelRequest) -> FieldPath:
-        """Returns `service_tier`, as the request spells it."""
         return (spelling(request.body, "service_tier"),)
 
     def count_request(self, request: ModelRequest) -> CountRequest | None:
@@ -138,7 +135,6 @@ class Interactions(ApiAdapter):
         return CountRequest(f"/models/{model[1]}:countTokens", counted, fields)
 
     def is_content(self, event: Json) -> bool:
-        """Returns whether an event is part of a step."""
         return as_text(event.get("event_type")).startswith(("step.", "content."))
 
     def read_event(self, state: StreamState, event: Json) -> None:
@@ -160,7 +156,6 @@ class Interactions(ApiAdapter):
             state.failed = True
 
     def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
-        """Extracts token usage, the searches, and the size of the stored interaction."""
         reported = as_object(response.get("usage"))
         counts = read_interaction_counts(reported)
         if counts is None:

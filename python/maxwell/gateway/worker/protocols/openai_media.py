@@ -80,7 +80,6 @@ class Images(ApiAdapter):
         request.input_kinds = _IMAGE_INPUT_KINDS
 
     def read_event(self, state: StreamState, event: Json) -> None:
-        """Records the usage in the event that has the finished image."""
         if as_text(event.get("type")).endswith(".completed"):
             state.response["usage"] = event.get("usage")
             state.finished = True
@@ -129,7 +128,6 @@ class Speech(ApiAdapter):
         request.output_floor = ceil(tokens / pace)
 
     def read_event(self, state: StreamState, event: Json) -> None:
-        """Records the usage in the last event."""
         if event.get("type") == "speech.audio.done":
             state.response["usage"] = as_object(event.get("usage"))
             state.finished = state.complete = True
@@ -163,7 +161,6 @@ class Transcription(ApiAdapter):
         request.output_floor = seconds * _TRANSCRIPT_TOKENS_PER_S
 
     def read_event(self, state: StreamState, event: Json) -> None:
-        """Records the usage in the last event."""
         if event.get("type") == "transcript.text.done":
             state.response["usage"] = as_object(event.get("usage"))
             state.finished = state.complete = True

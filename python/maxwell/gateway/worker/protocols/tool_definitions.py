@@ -1,7 +1,7 @@
 """Finds the tools that a request defines, and tells the program's from the provider's.
 
 Where an API takes tools, every type that is not known to run in the program counts as hosted.
-In any other field, a type that is known to be hosted does.
+Elsewhere, only the known hosted types count. A hosted tool makes the request's cost `unbounded`.
 """
 
 from __future__ import annotations
@@ -79,12 +79,10 @@ _KNOWN_REQUEST_FIELDS: Final = _WITHOUT_TOOLS | {
 
 
 def is_web_search(tool: Json) -> bool:
-    """Returns whether an OpenAI or Anthropic tool is a version of the provider's web search."""
     return as_text(tool.get("type")).startswith("web_search")
 
 
 def is_anthropic_tool_search(tool: Json) -> bool:
-    """Returns whether a tool is a version of Anthropic's tool search."""
     return as_text(tool.get("type")).startswith("tool_search_tool_")
 
 

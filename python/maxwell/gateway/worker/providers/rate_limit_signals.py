@@ -99,7 +99,7 @@ _DIMENSION: Final = re.compile(
     r"(output.?tokens? per)|(input.?tokens? per)|(tokens?.?per|token rate|many tokens|tpm)"
     r"|(requests?.?per|call rate|rpm)"
 )
-_NAMED: Final = (OUTPUT_TOKENS, INPUT_TOKENS, TOKENS, REQUESTS)
+_NAMED: Final = (OUTPUT_TOKENS, INPUT_TOKENS, TOKENS, REQUESTS)  # By the group of `_DIMENSION`.
 
 
 def read_counts(headers: Mapping[str, str], now_s: float) -> tuple[Count, ...]:
@@ -110,7 +110,7 @@ def read_counts(headers: Mapping[str, str], now_s: float) -> tuple[Count, ...]:
         limit, remaining = _integer(headers[name]), _integer(headers.get(remaining_name, ""))
         if limit and remaining is not None:
             remaining, reset = min(limit, remaining), headers.get(reset_name, "")
-            if "T" not in reset:
+            if "T" not in reset:  # It is a duration, and not an ISO 8601 time.
                 reset_ms = _duration_ms(reset)
             else:  # Rounded up to a second, it says little about a small deficit.
                 is_telling = 4 * remaining <= 3 * limit
@@ -210,7 +210,11 @@ def _credit(text: str) -> Literal["left", "unsure", "exhausted"]:
 
 
 def _doubt(text: str, counts: tuple[Count, ...], input_tokens: int, wait_ms: int) -> Doubt | None:
-    """Returns what else than a busy rate limit may have caused a refusal."""
+    """Returns what, other than a busy rate limit, may have caused a refusal.
+
+    The call's size is suspected unless something shows a busy limit: one that is used up, a limit
+    on tokens that is half used and could hold the input, a long wait, or figures in the text.
+    """
     if _credit(text) == "unsure":
         return "credit"
     is_busy = any(

@@ -145,7 +145,9 @@ def _url(text: str, params: tuple[tuple[str, str], ...], *, is_encoded: bool) ->
 
 
 class Upstream:
-    """Sends requests to one provider.
+    """One job's view of a provider: it sends requests, and keeps what replies reveal in `facts`.
+
+    `listed` gives a model's rates by its name alone. `terms` corrects them with those facts.
 
     Attributes:
         name: a key of `PROVIDERS`, or a named server.
@@ -225,7 +227,6 @@ class Upstream:
         return repriced
 
     def facts(self, model: str) -> ModelFacts:
-        """Returns a model's mutable cache entry, creating it if needed."""
         if (facts := self._facts.get(model)) is None:
             if len(self._facts) >= _MODELS_MAX:
                 del self._facts[next(iter(self._facts))]
@@ -241,7 +242,7 @@ class Upstream:
 
     def limit_key(self, model: str) -> str:
         """Returns the name that all jobs use for a model's limits, without revealing the key."""
-        return self._identity if self.slots else self._identity + model  # llama.cpp ignores it.
+        return self._identity if self.slots else self._identity + model  # llama.cpp ignores models.
 
     def lock(self, name: str) -> asyncio.Lock:
         """Returns the lock for one stored conversation, or for probing one Azure deployment."""
@@ -361,7 +362,7 @@ class Upstream:
             method or request.method, target, headers, data, proxy=proxy, timeout_s=timeout_s
         )
         if not self.is_llama_cpp and response.headers.get("Server") == "llama.cpp":
-            self.is_llama_cpp, self.slots = True, self.slots or None
+            self.is_llama_cpp, self.slots = True, self.slots or None  # A 0 must be probed again.
         return response
 
     def url(self, path: str, *, is_unversioned: bool = False) -> str:

@@ -161,11 +161,10 @@ class Connection(asyncio.BufferedProtocol):
         return found
 
     def keep_request(self) -> None:
-        """Records that this worker serves the current request."""
+        """Drops the bytes kept for a handover, because this worker serves the current request."""
         self._unrouted = None
 
     def abort(self) -> None:
-        """Closes the connection and discards unsent data."""
         self.is_aborted = True
         self.group.discard(self)
         if self.transport is not None:

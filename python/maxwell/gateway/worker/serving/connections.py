@@ -58,7 +58,10 @@ class DescriptorPool:
 
 
 class ConnectionGroup:
-    """The connections of one job, or the anonymous ones."""
+    """The connections of one job, or the anonymous ones, until a valid key lets a job `adopt` them.
+
+    A full job stops accepting. A full anonymous group drops its oldest connection instead.
+    """
 
     def __init__(self, pool: DescriptorPool, *, is_anonymous: bool = False) -> None:
         self.pool = pool
@@ -72,7 +75,6 @@ class ConnectionGroup:
         self._opening: dict[asyncio.Task[None], None] = {}
 
     def listen(self, listener: socket.socket, handler: Handler) -> None:
-        """Takes over a listener and adds its connections to the group."""
         listener.setblocking(False)
         self._listener, self.handler = listener, handler
         self.pool.free -= 1
@@ -122,7 +124,6 @@ class ConnectionGroup:
         self._resume()
 
     def close(self) -> None:
-        """Closes the listener and aborts the connections."""
         self.stop_listening()
         for connection in self.members:
             connection.abort()

@@ -103,7 +103,6 @@ class ControlChannel:
             self._loop.add_writer(self._socket, self._on_writable)
 
     async def request(self, job: int, message: Reserve | Reuse | Extend | Split | Sync) -> Granted:
-        """Sends a job's message and returns the reply."""
         reply = self._pending[job, message.id] = self._loop.create_future()
         try:
             self.send(job, message)

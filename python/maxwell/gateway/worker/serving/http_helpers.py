@@ -157,7 +157,6 @@ async def read_response(response: Response) -> bytes:
 
 
 def relayed_response(response: Response, body: bytes, redactor: KeyRedactor) -> ClientResponse:
-    """Builds the client's copy of a provider's response."""
     body = redactor.body(body, is_error=response.status >= 300)
     return ClientResponse(response.status, body, client_headers(response, redactor))
 

@@ -30,6 +30,7 @@ class Request:
     """A client's request, from when its headers have arrived.
 
     Attributes:
+        writer: its connection.
         path: the path, without percent-encoding.
         raw_path: the path as the client wrote it.
         raw_query: the query as the client wrote it.
@@ -89,7 +90,6 @@ class RequestParser:
         self.is_closed = False
 
     def feed(self, data: bytes) -> None:
-        """Parses the next bytes."""
         self._head_bytes += len(data)
         while data and not self.is_closed:
             try:

@@ -1,4 +1,9 @@
-"""Maps request paths to providers and protocol adapters."""
+"""Maps request paths to providers and protocol adapters.
+
+`_listed_route` finds one of `_ENDPOINTS` under a known prefix, which is all that a confined job may
+use. For other jobs, `_unlisted_route` bills such an endpoint under any prefix. A path that a lax
+server might read as a billed one stays unknown, and is refused. The rest may pass uncounted.
+"""
 
 from __future__ import annotations
 

@@ -96,6 +96,9 @@ class Recorder:
 class Recording:
     """Records each attempt to get the reply to one request of a client.
 
+    An attempt goes through `on_sent`, `on_stream` or `on_body`, and `finish`. If none has recorded
+    the call's outcome, `on_reuse`, `on_answer` or `on_refusal` does.
+
     Attributes:
         request: the client's body, once it has been read.
         call: the record of the call, once the request has been parsed.
@@ -129,7 +132,6 @@ class Recording:
         return self.stream
 
     def on_body(self, body: bytes, *, may_be_stream: bool) -> None:
-        """Takes a reply that was read whole."""
         self._body = body
         self.stream = StreamedReply.of_body(body) if may_be_stream else None
 

@@ -100,11 +100,7 @@ class TransformerRequest(NamedTuple):
 
 
 def parse_chat(body: Json, model: ServedTransformer) -> TransformerRequest:
-    """Validates a chat completions request.
-
-    Raises:
-        Refusal: the request is invalid or too large, or uses an unsupported feature.
-    """
+    """Raises `Refusal` if the request is invalid or too large, or uses an unsupported feature."""
     if model.is_encoder:
         raise Refusal("request", f"{model.name!r} is an embedding model; use /embeddings")
     fields = _convert(body, _Chat)

@@ -176,7 +176,6 @@ def _check_length(model: TransformerModel, tokens: int, what: str, *, reply_toke
 
 
 def main(arguments: list[str]) -> int:
-    """Serves jobs and returns the exit code."""
     parent, descriptor, memory_bytes = map(int, arguments[:3])
     if not die_with_parent(parent):
         return 1

@@ -278,7 +278,6 @@ async def acquire_slot(model: ServedTransformer) -> int | None:
 
 
 def is_slot_wanted(model: ServedTransformer) -> bool:
-    """Returns whether any job is waiting for a slot."""
     if not model.slots_directory:
         return False
     try:
