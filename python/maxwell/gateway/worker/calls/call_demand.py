@@ -43,7 +43,10 @@ _REPLY_DECAY: Final = 0.9
 
 
 class DemandEstimate:
-    """The demand of one call.
+    """Predicts one call's tokens, and how many of them the provider still has in its prompt cache.
+
+    `_prompt` describes the conversation's previous call. Its tokens are known, so only the bytes
+    added since are converted, at the model's last ratio. `on_usage` stores both for the next call.
 
     Args:
         conversation: the number of its conversation, or 0.
@@ -69,7 +72,6 @@ class DemandEstimate:
         self._was_warm = self._cache_life_ms() > 0  # Its history was cached when it arrived.
 
     def demand(self, *, may_wait: bool, retries: int, retry_after_ms: int) -> Demand:
-        """Returns the demand of the next attempt."""
         parsed, upstream, prompt = self._parsed, self._upstream, self._prompt
         input_tokens, life_ms = self._input_tokens(), self._cache_life_ms()
         cached_tokens = min(prompt.tokens, input_tokens) if prompt and life_ms else 0
@@ -101,6 +103,7 @@ class DemandEstimate:
     def rationed_max(self) -> int:
         """Returns the highest output maximum to add while calls wait for a limit that counts it."""
         usual = self._facts.usual_output(self._parsed.thinking_tokens)
+        # If a limit counts the larger of the input and the maximum, this much adds nothing.
         free = self._input_tokens() if self.counting == "larger" else 0
         return max(_RATIONED_TOKENS_MIN, usual, free)
 
@@ -147,9 +150,8 @@ class DemandEstimate:
         is_evicted = self._upstream.slots and facts.is_caching
         if 2 * lost < prompt.tokens or not (has_expired or is_evicted):
             return 0, 0
-        return lost, max(
-            0, record.used.cost_microusd - price(as_cached(usage, lost)).used.cost_microusd
-        )
+        cached_microusd = price(as_cached(usage, lost)).used.cost_microusd
+        return lost, max(0, record.used.cost_microusd - cached_microusd)
 
     def _output_max(self) -> int:
         """Guesses the maximum that will be sent, which depends on the funds that the call gets."""

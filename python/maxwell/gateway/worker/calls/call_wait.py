@@ -57,6 +57,10 @@ class Declined(Exception):
 class CallWait:
     """One call's dealings with the scheduler.
 
+    Each offer takes a `demand`, waits between `watch` and `unwatch`, and ends with `on_reply`. If
+    the provider then declines the call, `retries_after` decides whether it tries again. Deadlines
+    count from `_started_s`. Its patience is how long it may be delayed for better batches.
+
     Attributes:
         clearance: the scheduler's reply to the latest attempt.
         error: why the provider declined the latest attempt.
@@ -86,7 +90,6 @@ class CallWait:
         return self._wait_max_s > 0
 
     def demand(self) -> Demand:
-        """Returns the demand of the next reservation request."""
         demand = self._estimate.demand(
             may_wait=self.may_wait, retries=self._retries, retry_after_ms=self._retry_after_ms
         )
@@ -117,7 +120,6 @@ class CallWait:
             self._watcher = None
 
     def on_reply(self, granted: Granted) -> None:
-        """Takes in the reply to a reservation request."""
         self._delay_ns += granted.delay_ns
         self._denial = granted.reason
         if granted.delay_ns:
@@ -148,7 +150,6 @@ class CallWait:
         return True
 
     def annotate(self, record: CallRecord) -> CallRecord:
-        """Adds the call's waits and premiums to its record."""
         if not (self._delay_ns or self._retries or self._flex_refusals or self._premium_credits):
             return record
         return replace(
@@ -164,11 +165,9 @@ class CallWait:
         """Returns the record of a call that does not wait any longer."""
         record = replace(record, refused=True, is_deferred=True)
         record = self.annotate(record) if self.may_wait else record
-        return (
-            record
-            if is_disconnected(self._request)
-            else replace(record, error=self.refusal().message)
-        )
+        if is_disconnected(self._request):
+            return record
+        return replace(record, error=self.refusal().message)
 
     def refusal(self) -> Refusal:
         """Returns the error for a call that cannot wait any longer. Clients retry it."""
@@ -234,7 +233,7 @@ class CallWait:
             self._wait_max_s += flex_s
 
     async def keep_client(self, duration_s: float) -> bool:
-        """Keeps the client waiting for a slow reply. Returns whether none began in time."""
+        """Keeps the client waiting for a slow reply. Returns true if that reply never began."""
         client, due_s = self._client, time.monotonic() + duration_s
         opens_s = self._started_s + client.opens_after_s(client.timeout_s * _FLEX_SHARE)
         while (now_s := time.monotonic()) < due_s and not is_disconnected(self._request):

@@ -161,7 +161,6 @@ class MeteredCall(PaidCall):
 
     def _prepaid_uj(self, cpu_ns: int) -> int:
         """Returns the part of the call's energy that the server's own job pays for."""
-        del cpu_ns
         return 0
 
     def _metering_failure(self, error: ConfigError | OSError) -> Refusal:

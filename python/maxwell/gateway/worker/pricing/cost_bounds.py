@@ -63,11 +63,13 @@ class _Pass(msgspec.Struct):
 class CostBound:
     """An upper bound on a request's cost, including fallback models and input summarization.
 
+    `amount` gives the cost for an output limit, and `affordable` is its inverse. Each `with…`
+    method may return a cheaper bound, with fewer searches or no markers, for when funds are short.
+
     Args:
         terms_of: returns a model's rates; None means a model chosen by the provider.
         input_tokens: an upper bound on the input size.
         contexts: the pricing settings that may apply; the most expensive is used.
-        at: the time of the request.
         has_limit: whether the endpoint accepts an output token limit.
 
     Attributes:
@@ -111,11 +113,11 @@ class CostBound:
             # Providers reject input beyond the context window free of charge.
             window = None if request.is_batch else terms.context_window
             input_count = min(input_tokens, window or input_tokens)
-            output = attempt.output_floor, attempt.output_tokens or requested
+            output_floor, output_max = attempt.output_floor, attempt.output_tokens or requested
             # The total input selects the price of a model that charges more for long prompts.
             total = input_count
             if self._has_rounds:
-                total, _, _ = self._count_rounds(input_count, output[1], None)
+                total, _, _ = self._count_rounds(input_count, output_max, None)
             input_cost = token_cost = fee = _FREE
             if terms.prices is not None:
                 speed = {"speed": attempt.speed} if attempt.speed else {}
@@ -125,10 +127,9 @@ class CostBound:
                 if search is not None:
                     fee = terms.prices.search_microusd(at, is_preview=search.is_preview)
             searched = input_cost / max(1, total) if self._has_rounds else _FREE
-            self._passes.append(
-                _Pass(terms, input_count, *output, input_cost, token_cost, fee, searched)
-            )
-            self.longest = max(self.longest, output[1])
+            prices = input_cost, token_cost, fee, searched
+            self._passes.append(_Pass(terms, input_count, output_floor, output_max, *prices))
+            self.longest = max(self.longest, output_max)
         self.shortest = min(self.longest, request.thinking_tokens + SHORTEST_TOKENS)
 
     def amount(self, output_tokens: int, searches: int | None = None) -> Amount:
@@ -209,7 +210,6 @@ class CostBound:
         return self.with_affordable_searches(share, _LASTING_OUTPUT_TOKENS)
 
     def without_markers(self) -> CostBound:
-        """Returns the bound of the request if the gateway adds no cache markers."""
         if not self.covers_markers:
             return self
         request = msgspec.structs.replace(self._request, gets_markers=False)

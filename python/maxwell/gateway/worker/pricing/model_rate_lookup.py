@@ -95,7 +95,6 @@ class ModelRates(NamedTuple):
 
     @property
     def cost_source(self) -> str:
-        """The source of the price; empty if the price is unknown."""
         return "" if self.prices is None else self.prices.source
 
     @property
@@ -138,7 +137,6 @@ class Tariff:
         self.terms = lru_cache(_CACHED_MODELS)(self._look_up)
 
     def most_expensive_model(self, provider: str) -> str:
-        """Returns the name of a provider's most expensive published model."""
         return most_expensive_model(provider, self.price_list or package_list())
 
     def check_tier(
@@ -178,7 +176,7 @@ class Tariff:
         keys, hint, remedy = MONEY_EXAMPLE, "", "If the model is new, run `maxwell prices update`"
         if provider == AZURE:
             keys, hint = 'model = "…"', ", naming the deployment's model"
-        if self._matches(model):
+        if self._entries_named(model):
             hint += "; if the model already has a line, add the keys to that one"
         if not _is_cloud(model, address) and (server := loopback_address(address)):
             remedy += (
@@ -213,7 +211,8 @@ class Tariff:
             matching = self._patterns_for(own)
             patterns = [*(one for one in matching if one.startswith(f"{provider}/")), *patterns]
             names = own + names
-        alias = next((one.model for name in (*names, *patterns) for one in self._matches(name)), "")
+        entries = (entry for name in (*names, *patterns) for entry in self._entries_named(name))
+        alias = next((entry.model for entry in entries), "")
         model = alias or model
         if is_local := _is_local(model, provider, address):
             prices, listed_as = _LOCAL, model
@@ -244,7 +243,7 @@ class Tariff:
         # More specific entries override less specific ones.
         patterns += self._patterns_for([model]) if alias else []
         for name in reversed([*names, model, listed_as, *patterns]):
-            for entry in reversed(self._matches(name)):
+            for entry in reversed(self._entries_named(name)):
                 terms = self._apply(name, model if name in patterns else name, entry, terms)
         fallback = self._entries.get(FALLBACK_NAME)
         if terms.prices is None and fallback is not None and fallback.input_microusd is not None:
@@ -254,7 +253,7 @@ class Tariff:
             full = [f"{provider}/{name}" for name in (*names, listed_as)]
             prefixed = (one for one in self._patterns_for(full) if one.startswith(f"{provider}/"))
             keys = (*full, *prefixed, FALLBACK_NAME)
-            stated = (entry.limits for key in keys for entry in self._matches(key))
+            stated = (entry.limits for key in keys for entry in self._entries_named(key))
             terms = terms._replace(limits=next(filter(None, stated), None))
         return terms
 
@@ -262,7 +261,7 @@ class Tariff:
         """Returns the wildcard entries that match any name, those with the most text first."""
         return [one for one in self._patterns if any(_matches(one, name) for name in models)]
 
-    def _matches(self, name: str) -> list[TariffEntry]:
+    def _entries_named(self, name: str) -> list[TariffEntry]:
         """Returns the entry with this exact spelling, then the dearest one in any case."""
         keys = (name, self._dearest.get(name.lower(), name))
         return [self._entries[key] for key in keys if key in self._entries]
@@ -273,7 +272,7 @@ class Tariff:
             tiers = {
                 tier: found
                 for tier in TIERS
-                for found in reversed(self._matches(f"{name}@{tier}"))
+                for found in reversed(self._entries_named(f"{name}@{tier}"))
                 if found.input_microusd is not None
             }
             if fast := tiers.get("fast") or tiers.get("priority"):

@@ -60,7 +60,6 @@ class Messages(ApiAdapter):
     counts_references = False
 
     def inspect(self, request: ModelRequest) -> None:
-        """Computes token bounds, including threads, compaction and fallback models."""
         body = request.body
         request.is_stored = bool(body.get("thread"))
         added = inspect_content(request, body.get("messages"))
@@ -97,7 +96,6 @@ class Messages(ApiAdapter):
         )
 
     def limit_fields(self, request: ModelRequest, chat_keys: tuple[str, ...]) -> list[FieldPath]:
-        """Returns `max_tokens` of the request, and of each fallback that has its own."""
         fields: list[FieldPath] = [("max_tokens",)]
         for index, fallback in enumerate(as_list(request.body.get("fallbacks"))):
             if as_object(fallback).get("max_tokens"):
@@ -105,7 +103,6 @@ class Messages(ApiAdapter):
         return fields
 
     def search_fields(self, request: ModelRequest) -> list[FieldPath]:
-        """Returns the search tool's `max_uses`."""
         tools = enumerate(map(as_object, as_list(request.body.get("tools"))))
         return [("tools", index, "max_uses") for index, tool in tools if is_web_search(tool)][:1]
 
@@ -117,7 +114,6 @@ class Messages(ApiAdapter):
         return CountRequest("/messages/count_tokens", body, _COUNT_KEYS)
 
     def is_content(self, event: Json) -> bool:
-        """Returns whether an event is part of a content block."""
         return as_text(event.get("type")).startswith("content_block")
 
     def read_event(self, state: StreamState, event: Json) -> None:
@@ -188,10 +184,8 @@ class Messages(ApiAdapter):
             if counts.get("output_tokens") or not is_free:
                 usage.passes.append((model, counts))
         # Searches are reported for the whole request.
-        if (
-            usage.passes
-            and (missing := top.get("web_searches", 0) - usage.total("web_searches")) > 0
-        ):
+        missing = top.get("web_searches", 0) - usage.total("web_searches")
+        if usage.passes and missing > 0:
             last = usage.passes[-1][1]
             last["web_searches"] = last.get("web_searches", 0) + missing
         return usage
@@ -246,10 +240,8 @@ def _countable(tool: Json) -> Json:
 
 def _counts(request: ModelRequest, reported: Json) -> dict[str, int] | None:
     counts = read_usage("anthropic", "default", {"usage": reported})
-    if (
-        counts
-        and "cache_write_1h_mtok" in request.input_kinds
-        and not reported.get("cache_creation")
-    ):
+    asks_for_long_writes = "cache_write_1h_mtok" in request.input_kinds
+    # Without a breakdown by lifetime, every write is billed as the dearer kind.
+    if counts and asks_for_long_writes and not reported.get("cache_creation"):
         counts["cache_write_1h_tokens"] = counts.get("cache_write_tokens", 0)
     return counts

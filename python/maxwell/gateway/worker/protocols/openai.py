@@ -138,7 +138,6 @@ class Chat(ApiAdapter):
         )
 
     def read_event(self, state: StreamState, event: Json) -> None:
-        """Records a stream chunk's finish reason and usage."""
         state.response |= texts_of(event, "model", "service_tier")
         for choice in as_objects(event.get("choices")):
             state.finished |= bool(choice.get("finish_reason"))
@@ -188,16 +187,16 @@ class Completions(Chat):
             request.output_tokens = max(filter(None, requested), default=0)
         prompts = as_list(body.get("prompt"))
         count = max(1, sum(type(prompt) is not int for prompt in prompts))
-        samples = [read_integer(body, key, maximum=CHOICES_MAX) or 1 for key in ("n", "best_of")]
-        request.choices = count * max(samples)
+        returned = read_integer(body, "n", maximum=CHOICES_MAX) or 1
+        generated = read_integer(body, "best_of", maximum=CHOICES_MAX) or 1
+        request.choices = count * max(returned, generated)
         request.is_batch = count > 1
         request.input_tokens += (count - 1) * (len(as_text(body.get("suffix")).encode()) + 1)
-        request.has_unstreamed_output = samples[1] > samples[0]
+        request.has_unstreamed_output = generated > returned
         _count_token_ids(request, prompts)
         request.hides_usage = _lacks_stream_usage(body)
 
     def limit_fields(self, request: ModelRequest, chat_keys: tuple[str, ...]) -> list[FieldPath]:
-        """Returns `max_tokens`, and the other names that the request uses."""
         if request.output_tokens and request.body.keys().isdisjoint(_CHAT_LIMITS):
             return []  # The default is below any maximum that a limit sets.
         return [(key,) for key in _CHAT_LIMITS if key == "max_tokens" or key in request.body]
@@ -221,7 +220,6 @@ class Responses(ApiAdapter):
         return prompt_id if prompt_id.startswith("pmpt_") else ""
 
     def inspect(self, request: ModelRequest) -> None:
-        """Computes a request's token bounds and collects its references to stored input."""
         body = request.body
         search, tools = split_web_search(body.get("tools"))
         if search is not None:
@@ -264,7 +262,6 @@ class Responses(ApiAdapter):
         return [("max_tool_calls",)]
 
     def count_request(self, request: ModelRequest) -> CountRequest | None:
-        """Builds a token-count request, or returns None if the call uses a stored prompt."""
         if request.body.get("prompt"):
             return None
         body = {key: request.body[key] for key in _COUNT_KEYS if key in request.body}
@@ -341,7 +338,6 @@ class CodexSearch(ApiAdapter):
         request.search = WebSearch(1, bills_results=False)
 
     def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
-        """Counts one search, unless it failed."""
         if not response or response.get("error"):
             return None
         return Usage([("", {"input_tokens": 0, "output_tokens": 0, "web_searches": 1})])
@@ -353,7 +349,6 @@ class Embeddings(ApiAdapter):
     operation = "embeddings"
 
     def inspect(self, request: ModelRequest) -> None:
-        """Computes an upper bound on input tokens. Arrays of token IDs are counted exactly."""
         if request.body.get("stream"):
             raise Refusal("request", "embeddings cannot be streamed")
         request.is_batch = True
@@ -363,7 +358,6 @@ class Embeddings(ApiAdapter):
             request.input_tokens = min(request.input_tokens, _EMBEDDING_REQUEST_TOKENS_MAX)
 
     def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
-        """Extracts the input token count from `usage.prompt_tokens`."""
         return _read_usage(request, response, "embeddings", "prompt_tokens_details")
 
 

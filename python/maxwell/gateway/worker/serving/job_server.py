@@ -97,6 +97,9 @@ class Shared(NamedTuple):
 class JobServer:
     """Handles the model API requests of one job's clients.
 
+    `handle` admits a request, and `_dispatch` answers the gateway's own endpoints and free ones.
+    `_call` checks the rest against the job's limits, and then replays a reply or runs a `PaidCall`.
+
     The parts that need more than `setup` are built during the job's first request, so a setting
     that they cannot use fails only that job's requests.
     """
@@ -128,7 +131,6 @@ class JobServer:
         self.restart_transcript(is_on=setup.has_transcript)
 
     def restart_transcript(self, *, is_on: bool) -> None:
-        """Starts, restarts or ends the recording of requests and replies."""
         if self._recorder is not None:
             self._recorder.restart(is_on=is_on)
         elif is_on:
@@ -302,7 +304,7 @@ class JobServer:
         if self._setup.is_soft:
             require_bound = partial(self._require_bound, parsed, parsed.search, upstream, account)
         admit_features(parsed, upstream.name, account, self._setup)
-        needs_price = account.requires[1]
+        _, needs_price = account.requires  # Its limits may need an energy estimate, or a price.
         needs_rates = any(account.requires) or any(self._setup.requires)
         if upstream.has_deployments and needs_rates and not parsed.is_media:
             error = await identify_deployment(
@@ -455,7 +457,6 @@ def _is_websocket(request: Request, route: Route) -> bool:
 
 
 def invalid_key() -> Refusal:
-    """Builds the error for a request whose key is unknown."""
     return Refusal(
         "key",
         "invalid API key for this run's Maxwell gateway; use the key from the "

@@ -74,7 +74,7 @@ class LoadMeter(selectors.EpollSelector):
 
     Attributes:
         streams: reads streams while the loop waits.
-        on_window: gets the percentage of each window, which lasts at least `WINDOW_S`.
+        on_window: gets the busy percentage of each window, which lasts at least `WINDOW_S`.
         idle_count: how often the loop has had nothing left to run.
     """
 
@@ -107,7 +107,11 @@ class LoadMeter(selectors.EpollSelector):
 
 
 class Server:
-    """Serves the jobs that the engine has given to this worker."""
+    """Serves the jobs that the engine has given to this worker.
+
+    All workers accept from one listener, so each knows every job's key prefix, and hands another
+    worker's connections over through the engine. A closed job moves from `_jobs` to `_ended`.
+    """
 
     def __init__(self, channel: ControlChannel, meter: LoadMeter) -> None:
         self._channel = channel
@@ -208,11 +212,7 @@ class Server:
             self._socket_paths[number] = listener.getsockname()
             job.connections.listen(listener, partial(self._handle, number))
         if setup.providers:  # Registered transformers need no price data.
-            self._load_prices()
-
-    def _load_prices(self) -> asyncio.Future[None]:
-        self._loading = self._loading or asyncio.get_running_loop().run_in_executor(None, load)
-        return self._loading
+            self._loading = self._loading or asyncio.get_running_loop().run_in_executor(None, load)
 
     def _close(self, number: int, *, reads_replies: bool = False) -> None:
         if self._by_prefix.get(prefix := self._prefixes.pop(number, "")) == number:
@@ -303,7 +303,6 @@ class Server:
 
 
 def _gateway_key(request: Request) -> str:
-    """Extracts the gateway key from a request's authentication headers or query string."""
     in_query = [value for name, value in request.query if name == "key"] if request.query else ()
     for text in filter(None, (*map(request.headers.get, KEY_HEADERS), *in_query[:1])):
         for word in text.split():

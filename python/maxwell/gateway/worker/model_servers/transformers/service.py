@@ -47,12 +47,10 @@ class _RegisteredModels(Upstream):
     """Supplies the rates of registered models, which tariffs and published prices do not affect."""
 
     def listed(self, model: str) -> ModelRates:
-        del model
         assert self.core_power_mw is not None
         return metered_rates(self.core_power_mw)
 
     def chat_keys(self, model: str) -> list[tuple[str, ...]]:
-        del model
         return [()]
 
 
@@ -152,7 +150,6 @@ class TransformerService:
         return None if model is None else model.name
 
     def close(self) -> None:
-        """Kills the remaining workers."""
         self._pool.close()
 
     def _find(self, name: str) -> ServedTransformer | None:
