@@ -13,14 +13,12 @@ from __future__ import annotations
 
 import json
 import os
-from collections import Counter
 from itertools import batched
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.batch.core.failure_groups import with_failure
 from maxwell.batch.private_terms import (
     with_env_files,
     with_hidden_parts,
@@ -31,7 +29,7 @@ from maxwell.batch.publishing.masking import Masker, credentials
 from maxwell.batch.publishing.terms import RecordedOptions
 from maxwell.batch.publishing.withholding import (
     OUTPUT_WITHHELD,
-    QUOTING_CAUSES,
+    FailureSummary,
     without_judge_quotes,
 )
 from maxwell.config.redaction import REDACTED
@@ -43,7 +41,7 @@ from maxwell.records.api.task_outputs import was_judged
 from maxwell.records.history import History
 from maxwell.records.model_bill import RequestChange
 from maxwell.records.private_terms import text_bytes
-from maxwell.records.task_results import BY_CAUSE, FailureGroup, TaskOutputs, TaskResult
+from maxwell.records.task_results import TaskOutputs, TaskResult
 from maxwell.records.withheld import Withheld
 
 if TYPE_CHECKING:
@@ -52,7 +50,7 @@ if TYPE_CHECKING:
     from maxwell.records.api.models import BatchProgress
     from maxwell.records.history import HistoryEntry
     from maxwell.records.private_terms import PrivateTerms
-    from maxwell.records.task_results import Task, TaskGroup
+    from maxwell.records.task_results import Task
     from maxwell.records.transcript import Exchange
 
 _TASKS_AT_ONCE: Final = 64
@@ -105,10 +103,7 @@ class Publication:
             for column in (progress.columns if progress else ())
             if with_judge or column not in hidden
         ]
-        self._own_errors: set[str] = set()
-        """The errors in the status's groups that a command has printed, and not its judge."""
-        self._causes = Counter[str]()
-        """The failed tasks by cause, to replace counts whose keys may quote the judge."""
+        self._failures = FailureSummary(progress)
         self._examples: set[bytes] = set()
         """Strings in the tasks' values that resemble credentials. They are not masked."""
         terms = self._survey(tasks, terms, progress)
@@ -186,7 +181,7 @@ class Publication:
     def _survey(
         self, tasks: Iterable[Task], terms: PrivateTerms, progress: BatchProgress | None
     ) -> PrivateTerms:
-        """Reads tasks for `_own_errors`, `_causes` and `_examples`, and completes `_has_judge`.
+        """Reads tasks for `_failures` and `_examples`, and completes `_has_judge`.
 
         Returns the terms without the secrets that are part of a task's published values.
         """
@@ -194,19 +189,16 @@ class Publication:
             return terms
         added = added_columns(progress.vary, progress.columns)
         columns = [name for name in self._columns if name not in added]
-        grouped = {one.error for group in _groups(progress).values() for one in group.failures}
         masker, secrets = Masker(replace(terms, paths={})), set(terms.secrets)
         for some in batched(tasks, _TASKS_AT_ONCE, strict=False):
             values = "\0".join(task.values.get(name, "") for task in some for name in columns)
             secrets.difference_update(masker.secrets_in(text_bytes(values)))
             own = (text for task in some for name, text in task.values.items() if name not in added)
             self._examples.update(key[0] for text in own for key in credentials(text_bytes(text)))
-            self._causes.update(one.result.cause for one in some if one.result.outcome == "failed")
-            for attempt in (attempt for task in some for attempt in task.result.history):
+            for task in some:
+                self._failures.add(task.result)
                 # The status may not record whether there was a judge.
-                self._has_judge |= was_judged(attempt, has_judge=False)
-                error = attempt.error if attempt.work is None else attempt.work.command.error or ""
-                self._own_errors.update(filter(error.endswith, grouped))
+                self._has_judge |= any(was_judged(a, has_judge=False) for a in task.result.history)
         return replace(terms, secrets=tuple(one for one in terms.secrets if one in secrets))
 
     def _distinct(self, values: Sequence[str]) -> dict[str, str]:
@@ -221,16 +213,10 @@ class Publication:
     def _status(self, status: Process) -> Process:
         if not (progress := status.batch):
             return self.process(status)
-        if self.withheld.has_judge and progress.scores is not None:
-            groups = {
-                key: self._group(group, has_ids=progress.id_column in ("", *self._columns))
-                for key, group in _groups(progress).items()
-            }
-            scores = replace(progress.scores, **groups)
-            # The keys of `failures` may be reasons, and a warning repeats `judge_error`.
-            status = replace(status, warnings=()) if progress.judge_error else status
-            progress = replace(progress, scores=scores, failures=dict(self._causes), judge_error="")
-        status = self.process(replace(status, batch=progress))
+        if self.withheld.has_judge:
+            has_ids = progress.id_column in ("", *self._columns)
+            status = self._failures.without_judge(status, has_ids=has_ids)
+        status = self.process(status)
         assert status.batch, "BUG: the batch was masked"
         progress = replace(
             status.batch,
@@ -242,21 +228,6 @@ class Publication:
             },
         )
         return replace(status, batch=progress)
-
-    def _group(self, group: TaskGroup, *, has_ids: bool) -> TaskGroup:
-        """Keeps only the errors of commands, and only IDs that are not withheld.
-
-        The rest is merged, because the groups would show which tasks have the same answer key.
-        """
-        failures: list[FailureGroup] = []
-        for one in group.failures:
-            kept = replace(one, names=one.names if has_ids else {})
-            if one.cause in QUOTING_CAUSES:
-                kept = FailureGroup(count=one.count, cause=one.cause, names=kept.names)
-            elif one.error not in self._own_errors:
-                kept = replace(kept, error="", folds=one.folds if one.folds == BY_CAUSE else 0)
-            failures = with_failure(failures, kept)
-        return replace(group, failures=tuple(failures), names=group.names if has_ids else {})
 
     def _history(self, history: bytes) -> bytes:
         """Drops the digests of lists that would confirm a guess at a part that is left out.
@@ -323,8 +294,3 @@ def _unsure(progress: BatchProgress | None) -> list[str]:
         return []
     public = {progress.id_column or "id", *added_columns(progress.vary, progress.columns)}
     return [column for column in progress.columns if column not in public]
-
-
-def _groups(progress: BatchProgress) -> dict[str, TaskGroup]:
-    keys = ("unsolved", "unscored", "not_judged_again") if progress.scores else ()
-    return {key: getattr(progress.scores, key) for key in keys}
