@@ -58,7 +58,7 @@ IDLE_NS: Final = 50_000_000
 IDLE_SAMPLES: Final = 6
 """Number of samples when re-measuring idle power: 0.3 s in total."""
 _INTERVAL_PPM_MAX: Final = 1_000_000
-_LOADS: Final = (Fraction(1, 2), Fraction(1))
+_LOADS: Final = (Fraction(1, 2), Fraction(1))  # The measured runs, as parts of `TARGET_NS`.
 _LOADS_SPEED: Final = (Fraction(1, 6),)
 """Without energy counters only speed is measured, for which 5 ms per kernel is enough."""
 
@@ -140,7 +140,6 @@ def measure_machine(
     """Runs the calibration benchmarks and returns the results, without user overrides.
 
     Args:
-        measure: runs a benchmark kernel.
         counters: whether to read energy counters if they are available.
         pause_ns: sleep function for the idle measurement; defaults to `time.sleep`.
 
@@ -186,11 +185,7 @@ def _open_counters(host: HostPaths | None, clock_ns: Callable[[], int]) -> RaplS
 def _run_kernels(
     measure: Measure, rapl: RaplSource | None, clock_ns: Callable[[], int]
 ) -> tuple[list[_BenchmarkRun], list[Fraction]]:
-    """Runs all calibration benchmarks.
-
-    Returns the runs and a list of speeds, in picoseconds per unit of Wasm fuel. The list has one
-    speed for each benchmark in `SPEED_KERNELS`.
-    """
+    """Returns the measured runs, and the picoseconds per fuel of each of `SPEED_KERNELS`."""
     rows: list[_BenchmarkRun] = []
     speeds: list[Fraction] = []
     for kernel in KERNELS:

@@ -106,7 +106,7 @@ class CpuMeter:
         self._cells: dict[int, ProcessCpuClock] = {}
         self._removed_ns = 0
         self._helpers_ns = 0
-        self._running_helper_ns: Callable[[], int] = int
+        self._running_helper_ns: Callable[[], int] = int  # `int()` is 0, until `watch_*` is called.
         self._trees_ns: Callable[[], int] = int
         self._overhead_ns: Callable[[], int] = int
 
@@ -140,9 +140,7 @@ class CpuMeter:
     def remove_cell(self, pid: int) -> int:
         """Unregisters an exited worker (cell) and returns its final CPU time in ns.
 
-        That time remains part of `cells_ns`.
-
-        Call this before reaping the cell.
+        That time remains part of `cells_ns`. Call this before reaping the cell.
         """
         clock = self._cells.pop(pid, None)
         if clock is None:

@@ -58,10 +58,7 @@ class EnergyBasis(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
-    """A node's integer coefficients for converting resource usage to energy.
-
-    A time slice costs α·fuel + β·nanoseconds + γ·bytes + δ·host calls, plus one context switch.
-    """
+    """A node's integer coefficients for converting resource usage to energy; see `slice_pj`."""
 
     alpha_pj_per_fuel: int
     beta_pj_per_ns: int
@@ -85,11 +82,7 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
     """One-sentence description of the coefficients' origin."""
 
     def __post_init__(self) -> None:
-        """Validates the coefficients.
-
-        Raises:
-            EnergyError: MX1400 if a value is out of range, or both α and β are zero.
-        """
+        """Raises MX1400 if a value is out of range, or both α and β are zero."""
         for name, value in msgspec.structs.asdict(self).items():
             if not isinstance(value, str) and not 0 <= value < 2**53:
                 raise EnergyError(f"invalid energy model: {name} out of range: {value}")

@@ -70,6 +70,9 @@ class NodeReading(msgspec.Struct, frozen=True, kw_only=True):
 class NodeMeter:
     """Meters a node's cumulative energy use.
 
+    Each `read` advances the model's total, even with counters, so that `_accumulate` can fill a gap
+    with the model's energy for the same period. Fields that hold times count from construction.
+
     Args:
         model: the node's energy model. A `simulated` model disables sensors.
         clock_ns: a monotonic clock, or a virtual clock in deterministic mode.
@@ -98,7 +101,7 @@ class NodeMeter:
         self._idle_since_ns = 0  # When `_idle_mw` was last lowered.
         self._idle_past_pj = 0  # The idle energy before that.
         self._learns_idle = learns_idle
-        self._window = (0, 0, 0, 0)  # The totals at the start of `_learn_idle`'s window.
+        self._window = (0, 0, 0, 0)  # Time, CPU time, counted µJ and gaps; see `_learn_idle`.
         self._clock_ns = clock_ns
         self._cpu_ns = cpu_ns
         self._host = HostPaths() if host is None else host
@@ -121,14 +124,12 @@ class NodeMeter:
 
     @property
     def source(self) -> str:
-        """Human-readable description of the measurement source."""
         if self._rapl is None:
             return self._model.source
         return "RAPL: " + ", ".join(zone.domain for zone in self._rapl.zones)
 
     @property
     def idle_power_mw(self) -> int:
-        """Current estimate of the node's idle power."""
         return self._idle_mw
 
     def read(self) -> NodeReading:
@@ -183,12 +184,12 @@ class NodeMeter:
         return {zone.domain for zone in find_zones(self._host)}
 
     def _adopt_new_counters(self) -> None:
-        """Reopens the counters if there are more. Dropping a lost one would give a partial sum."""
+        """Reopens the counters if some are new and none is lost, which would give a partial sum."""
         domains = self._readable_domains()
         if not domains > self._domains:
             return
         if rapl := _open_rapl(self._host, self._model, self._clock_ns):
-            if self._rapl is None:
+            if self._rapl is None:  # The whole run so far becomes one filled gap.
                 self._filled_pj = self._model_pj
                 self._gaps += 1
             self._rapl, self._domains = rapl, domains
@@ -238,7 +239,7 @@ class NodeMeter:
             self._filled_pj += self._unmeasured_pj
         else:
             self._counted_uj += energy_uj
-        if energy_uj != 0:
+        if energy_uj != 0:  # A gap (None) or a step has covered the time since the last step.
             self._unmeasured_pj = 0
         return self._counted_uj + self._filled_pj // _PJ_PER_UJ
 

@@ -1,4 +1,9 @@
-"""Turns one card's samples into cumulative energy, in total and above its idle power."""
+"""Turns one card's samples into cumulative energy, in total and above its idle power.
+
+A sample has the card's energy *counter*, its power, or both. The total follows the counter, and
+integrated power stands in while that cannot be used. If the counter stands still for 2 s at 50 W,
+100 J are advanced to the total. If it then steps by 120 J, only the other 20 J are added.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +18,7 @@ from maxwell.units import NS_PER_S
 
 _FROZEN_NS: Final = NS_PER_S // 2
 _COOLING_NS: Final = 60 * NS_PER_S
-_CHECK_MIN_NS: Final = 3 * NS_PER_S
+_CHECK_MIN_NS: Final = 3 * NS_PER_S  # `_mismatch_percent` compares the last 3 to 60 s.
 _CHECK_MAX_NS: Final = 60 * NS_PER_S
 _TOLERANCE_PERCENT: Final = 15
 # A counter that advances by more than 1 MJ plus 5 kW has jumped, for example back from zero.
@@ -26,7 +31,7 @@ def _energy_uj(power_mw: int, duration_ns: int) -> int:
 
 
 class CardMeter:
-    """Follows the energy counter, and integrates power while it is missing, frozen or reset."""
+    """Updates `reading`. Call `resume` when watching begins, and then `add` for each sample."""
 
     def __init__(self, uuid: str) -> None:
         self.reading = Reading(uuid=uuid)
@@ -67,7 +72,8 @@ class CardMeter:
         integrated_uj = _energy_uj(sum(powers) // max(len(powers), 1), elapsed_ns)
         self._pending_uj += integrated_uj
         used_uj = self._advance(sample)
-        # `counting`: the total follows the counter. `is_blind`: it stands still, without a power.
+        # `counting`: the total follows the counter. `is_blind`: the counter has stood still for
+        # seconds, and the card reports no power that could stand in for it.
         counting = sample.counter_uj is not None and not self._advanced_uj
         is_blind = sample.power_mw is None and sample.at_ns - self._changed_ns >= _CHECK_MIN_NS
         self.reading = replace(
@@ -142,6 +148,7 @@ class CardMeter:
         return None
 
     def _mismatch_percent(self) -> int:
+        """Returns how far the total strays from integrated power, or 0 if that is tolerable."""
         first, last = self._history[0], self.reading
         span_ns = last.at_ns - first.at_ns
         integrated_uj = last.integrated_uj - first.integrated_uj

@@ -3,6 +3,10 @@
 A call into the NVIDIA driver can hang for good, so a worker process makes all calls, and is
 replaced if it falls silent. It sends an `Inventory`, then a `Card` that describes each entry, and
 then `Sample`s of the watched cards. A *gap* is a time in which a card cannot be read.
+
+One thread runs `_supervise`, which starts workers in turn, at growing intervals if they keep
+failing. `_follow` turns one worker's messages into `inventory` and a `CardMeter` per card. Callers
+read those, and learn of changes from `fileno` or `wait_for`. `_changed` is the lock for all state.
 """
 
 from __future__ import annotations
@@ -30,7 +34,7 @@ if TYPE_CHECKING:
 
 HUNG_NS: Final = 3_000_000_000
 """A watched card that is silent for this long is reported as hung."""
-_START_NS: Final = 15_000_000_000
+_START_NS: Final = 15_000_000_000  # How long a new worker may take to list the cards.
 _MAX_BACKOFF_NS: Final = 60_000_000_000
 _MAX_UNREAPED: Final = 2
 _HUNG: Final = Inventory(absence="hung", message="the NVIDIA driver does not respond: a call hung")
@@ -194,8 +198,9 @@ class GpuMonitor:
     def _follow(self, worker: WorkerProcess, backoff_ns: int) -> None:
         """Handles a worker's messages until it should be replaced.
 
-        That is when it is late in listing or describing the cards, a watched card is silent, or
-        one is lost. It stays at least `backoff_ns`, and while too many killed workers still hang.
+        A worker is faulty if it is late in listing or describing the cards, a watched card is
+        silent, or a card is lost. A faulty worker is still kept until it is `backoff_ns` old, and
+        while too many killed workers hang. `deadline_ns` is a value of the worker's age.
         """
         age_ns, checked_ns, deadline_ns = 0, time.monotonic_ns(), _START_NS
         undescribed: set[int] | None = None  # The cards that lack a `Card`, once they are listed.
@@ -225,7 +230,7 @@ class GpuMonitor:
                     self._silent_ns[message.uuid] = 0
                     self._meters[message.uuid].add(message)
                     self._notify()
-                # It is overdue if the list (`undescribed` is None) or a description is missing.
+                # `undescribed` is None before the list, and empty once all cards are described.
                 overdue = age_ns > deadline_ns and undescribed != set()
                 silent = self._mark_silent(step_ns, starting=undescribed is None)
                 if undescribed is None:
@@ -241,7 +246,7 @@ class GpuMonitor:
                 return
 
     def _mark_silent(self, step_ns: int, *, starting: bool) -> bool:
-        """Starts a gap on each silent card. Returns whether a running worker has such a card."""
+        """Starts a gap on each silent card. Returns whether there is one, unless `starting`."""
         found = False
         for uuid in self._watchers:
             self._silent_ns[uuid] += step_ns

@@ -20,7 +20,7 @@ _LOST: Final = (
     _nvml.NVML_ERROR_DRIVER_NOT_LOADED,
     _nvml.NVML_ERROR_UNINITIALIZED,
 )
-_POWER_INSTANT: Final = 186
+_POWER_INSTANT: Final = 186  # NVML_FI_DEV_POWER_INSTANT
 _VALUE_MEMBERS: Final = dict(enumerate(("dVal", "uiVal", "ulVal", "ullVal", "sllVal", "siVal")))
 _MAX_POWER_MW: Final = 100_000_000
 _ACTIVE_US: Final = 2_000_000
@@ -108,9 +108,9 @@ class NvmlDevice:
         if sample.lost:
             return "lost"
         if (modes := self._get("MigMode")) and modes[0]:
-            return "mig"
+            return "mig"  # Multi-Instance GPU: the card is split into partitions.
         if sample.mps:
-            return "mps"
+            return "mps"  # Multi-Process Service: one server runs the work of many clients.
         return "unsupported" if sample.counter_uj is None and sample.power_mw is None else None
 
     def _instant_power_mw(self) -> int | None:

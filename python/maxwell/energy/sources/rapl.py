@@ -70,7 +70,7 @@ class _Counter:
         """The reason why the latest delta is unknown."""
         self.window_uj = 0  # Energy in the current one-second window.
         self.past_uj = 0
-        """Energy in this hour's completed windows that were metered by package counters."""
+        """This hour's energy in windows metered by packages; added back for a false duplicate."""
 
     def record_sample(self, sample: Sample | None, late_ns: int) -> None:
         """Adds the energy since the previous sample, or sets `gap`."""
@@ -114,6 +114,10 @@ class _Counter:
 
 class RaplSource:
     """Reads the machine's total energy from its RAPL counters.
+
+    `read` sums each scope over the current window, and returns what the largest sum adds to the
+    energy already reported. If the packages reach 10 J, and then `psys` 14 J, two reads return 10 J
+    and 4 J. A gap starts a new window. `late_ns` is how far apart two zones' samples may be.
 
     Raises:
         EnergyError: MX1402 if no counter is readable.
