@@ -46,8 +46,10 @@ RESTART_WINDOW_NS: Final = 3_600_000_000_000
 class Cell:
     """Starts a worker process, exchanges messages with it and detects its exit.
 
+    Messages go out by `queue` and then `flush`, and reports come in by `receive` and then
+    `take_reports`. Once `is_open` is false, the pool calls `reap`, `try_restart` and `restart`.
+
     Args:
-        number: the cell's index.
         config: the initial configuration message.
         stdin: the socket over which the cell requests a guest's standard input, if any.
         fds: descriptors that the cell inherits under the same numbers, also after a restart.
@@ -131,11 +133,9 @@ class Cell:
 
     @property
     def wants_write(self) -> bool:
-        """Whether the send buffer holds unsent data."""
         return bool(self._outgoing)
 
     def queue(self, message: Message) -> None:
-        """Queues a message for the next `flush`."""
         self._queued.append(message)
         self._on_output(self)
 

@@ -43,7 +43,8 @@ class CellPool:
 
     Each core has a cell for its Wasm guests. If the node can run commands, one more cell, the
     command cell, schedules them on all cores by freezing, thawing and moving them.
-    `KernelCellPool` is the alternative.
+    The subclass `KernelCellPool` schedules them in BPF. Linux may *eject* that scheduler, so the
+    `ejection_*` members exist, which are constant here.
 
     Args:
         settings: additional fields for every cell's configuration.
@@ -89,7 +90,6 @@ class CellPool:
 
     @property
     def has_open(self) -> bool:
-        """Whether any cell's control connection is open."""
         return any(cell.is_open for cell in self.cells)
 
     @property
@@ -135,7 +135,6 @@ class CellPool:
 
         Args:
             configs: the initial configuration message for each cell.
-            environ: the environment of the cell processes.
             stdin: the socket over which cells request a guest's standard input.
             pending_messages: returns standard-stream notifications to broadcast to the cells.
 
@@ -204,7 +203,6 @@ class CellPool:
             cell.queue(message)
 
     def spawn(self, pid: int, cell: Cell, message: Message) -> None:
-        """Queues a process's `spawn` message for its cell."""
         self.unsent_spawns.add(pid)
         cell.queue(message)
 
@@ -277,7 +275,6 @@ class CellPool:
             cell.send_signal(number)
 
     def close(self) -> None:
-        """Waits for all worker processes to exit and closes the selector."""
         for cell in self.cells:
             if cell.fileno() >= 0:
                 cell.reap()
@@ -296,7 +293,6 @@ def cell_configs(
     """Builds the initial configuration message for each worker process (cell).
 
     Args:
-        model: the energy model used for billing.
         guests_max: the limit on concurrent guests per cell.
         slots_path: the shared-memory file of the meter slots.
         idle_backoff: whether empty cells report less often.

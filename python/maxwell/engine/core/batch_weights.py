@@ -65,7 +65,8 @@ class BatchPatience:
     def on_given_up(self, batch: str, waited_ns: int, now_ns: int) -> None:
         """Lowers a batch's limit after a client has given up on a call that waited `waited_ns`.
 
-        It becomes a quarter of that wait, or 0 if the call began under a limit that did not help.
+        The limit falls to a quarter of that wait. If the call began after the batch got a limit,
+        then limiting has not helped, so it falls to 0 and the batch's calls are no longer delayed.
         """
         patience_ms = waited_ns // (PATIENCE_DIVISOR * NS_PER_MS)
         limit = self._limits.get(batch, _Limit(patience_ms, now_ns))
@@ -129,8 +130,9 @@ class BatchTally(NamedTuple):
 class BatchWeights(Subsystem):
     """Weighs the judged batches that compete for one of this node's resources.
 
-    A batch that this node holds has a stored record, which covers the whole cluster. Any other is
-    judged by the jobs that have run here.
+    Whatever divides a resource groups batches by `pool_of`, and calls `weigh` for each pool. A
+    batch's `evidence` is its *tally* of ended tasks plus the usage of its running jobs. A held
+    batch has a stored tally for the whole cluster. For any other, `forget` tallies the jobs here.
 
     Attributes:
         held: the batches that this node holds, by name. A daemon sets it.
@@ -142,11 +144,11 @@ class BatchWeights(Subsystem):
         self.held: Mapping[str, HeldBatch] = {}
         self.patience: Final = BatchPatience()
         self._tallies: dict[str, BatchTally] = {}
-        """Those of the cluster's batches, ordered by their latest exit."""
+        """What the jobs of each cluster batch have done here, ordered by their latest exit."""
         self._running: dict[str, dict[ProcessEntry, None]] = {}
         """The jobs that have started, by batch."""
         self._guest_standings: dict[str, tuple[Standing, int]] = {}
-        """Those of running batches that this node does not hold, each with its time."""
+        """The standing of each running batch that another node holds, and when it was weighed."""
 
     def pool_of(self, config: ProcessConfig) -> str | None:
         """Returns a name that a batch or its job shares with its rivals; None if it has none."""
@@ -224,7 +226,7 @@ class BatchWeights(Subsystem):
         return standing if is_current else None
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
-        """Notes a judged batch's job that starts."""
+        """Adds no fields. The hook only serves to note that a judged batch's job is starting."""
         if not (entry.config.judge and (name := entry.config.batch_name)):
             return {}
         if name not in self._running and name in self._tallies:
@@ -269,7 +271,7 @@ class BatchWeights(Subsystem):
         return name if name == self._engine.economy.common_account else account
 
     def _may_name(self, rival: str, name: str) -> bool:
-        """Returns whether a rival has a batch's account, so that its owner may know of it."""
+        """Returns whether the status of `name` may name `rival`: only if they share an account."""
         batch, other = self.held.get(name), self.held.get(rival)
         if batch is None or other is None:
             return self._engine.config.verdict_weights == "account"

@@ -7,6 +7,9 @@ who is to blame, because a judge that runs an answer may crash on a wrong one. S
 An error's *kind* names its likely cause: `setup` (the program cannot run as it stands), `variable`
 (one is not set), `work` (a judge lacks a file that its job was to write), `outage` (of a provider),
 `answer` (typical of reading or running an answer) or any other `crash`.
+
+`error_of` finds the error's line (`_last_crash`), and gives it the kind of the first rule that fits
+(`_kind`). For a judge that crashed in its own code, `_judges_kind` may then override that kind.
 """
 
 from __future__ import annotations
@@ -37,14 +40,14 @@ _CRASHES: Final = tuple(
         (r"^\S+: (?:line )?\d+: ([\w./-]{1,80}): (?:command )?not found$", "a missing command, {}"),
     )
 )
-"""Each pattern's group fills its words, and is on the line that states the error."""
+"""Pairs of a pattern and a phrase. Group 1 lies on the error's line, and fills the phrase's {}."""
 _FUNCTION_ERROR: Final = re.compile(r"^maxwell: the function raised (\w{1,80}): ", re.MULTILINE)
 """Follows the traceback of a Python function, whose every exception is counted."""
 _TEST_REPORT: Final = re.compile(r" in \d+\.\d+s\b|^FAIL\s", re.MULTILINE)
 """How pytest, unittest, Cargo and Go end a report, which may quote the errors that they caught."""
 _UNLOADED_TESTS: Final = re.compile(r"errors? during collection|Failed to import test module")
 _QUOTED_ERROR: Final = re.compile(r"^(?:E +)?([\w.]{1,80}(?:Error|Exception): .*)", re.MULTILINE)
-"""Why pytest or unittest has run no test. They may have imported an answer."""
+"""Why pytest or unittest ran no test. It is a `crash`, as the tests may have imported an answer."""
 _FAULTS: Final = {132: "SIGILL", 135: "SIGBUS", 136: "SIGFPE", 139: "SIGSEGV"}
 """A shell's codes for these signals. SIGABRT is missing, because a failed assertion raises it."""
 _DECORATION: Final = re.compile(
@@ -163,7 +166,7 @@ def _printable(line: str) -> str:
 
 
 def _last_crash(output: str) -> tuple[re.Match[str], str] | None:
-    """Returns the last match of one of `_CRASHES` and its words, unless a test has caught it."""
+    """Returns the last match of one of `_CRASHES` and its phrase, unless a test has caught it."""
     for pattern, words in _CRASHES:
         if matches := list(pattern.finditer(output)):
             last = matches[-1]
@@ -174,7 +177,7 @@ def _last_crash(output: str) -> tuple[re.Match[str], str] | None:
 def _kind(line: str, output: str, exit_code: int, answer: str, *, is_crash: bool) -> ErrorKind:
     _, heading, traceback = output.rpartition(_TRACEBACK)
     frames: list[tuple[str, str]] = _FRAME.findall(traceback)
-    was_caught = not (is_crash or heading)
+    was_caught = not (is_crash or heading)  # The program printed the error, without a traceback.
     if _has_run_answer(output, answer) or (was_caught and _CODE_ERROR.match(line)):
         return "answer"
     if _MISSING_WORK.match(line):
@@ -227,7 +230,11 @@ def _is_json(text: str) -> bool:
 
 
 def _has_run_answer(output: str, answer: str) -> bool:
-    """Returns whether Python was running text other than that of `-c`, or a line of an answer."""
+    """Returns whether the traceback shows that a judge was executing the answer as code.
+
+    The signs are a frame of `<stdin>`, a frame of `<string>` other than the first (which is the
+    judge's own `python -c`), and a failing line that is in the answer or is a Markdown fence.
+    """
     frames: list[tuple[str, str]] = _FRAME.findall(output.rpartition(_TRACEBACK)[2])
     files = [file for file, _ in frames]
     if "<stdin>" in files or "<string>" in files[1:]:

@@ -6,9 +6,13 @@ the ledger with each process's usage counters.
 
 - A process's *lease* is the credits that its account has put into its balance.
 - A *grant* is an account that another has funded. A *dollar-only payer* is an account or grant with
-  only a dollar limit, whose credits its funding account refills.
+  only a dollar limit, whose credits come from the account that is its *source*. The sub-grants of
+  a dollar-only grant share that grant's credits, so it is their *pool*.
 - A *sponsor* pays rewards: for result lines, for predictions (*questions*), or for proofs.
 - Under a power cap, the *mint* issues new credits over time, which are the accounts' *income*.
+
+For one process, the engine calls `open_lease`, `record_payouts` whenever it earns, `close` at its
+exit, and then `forget`. For the node, it calls `income` and `check` as it settles.
 """
 
 from __future__ import annotations
@@ -145,11 +149,9 @@ class Economy:
         self._history_sources = [self.rewards, self.questions]
 
     def add_history_source(self, source: PayoutHistorySource) -> None:
-        """Registers a reward source whose payout history must survive restarts."""
         self._history_sources.append(source)
 
     def memories(self) -> Iterator[tuple[str, ResolverState]]:
-        """Yields each reward's name and persistent state, such as paid results and best values."""
         for source in self._history_sources:
             yield from source.memories()
 
@@ -198,7 +200,7 @@ class Economy:
         return self.net_mw * self._income_ppm.get(account, 0) // PPM
 
     def rent_reserve(self, account: str) -> int:
-        """Returns the credits that an account keeps for the rent of its jobs."""
+        """Returns the credits that an account with an income keeps back for its pool's rent."""
         rent = self.rent_reserves.rent(self.ledger.dollar_payers.pool_of(account))
         return RESERVED_RENT_S * rent if rent and self.has_income(account) else 0
 
@@ -228,7 +230,7 @@ class Economy:
 
     @property
     def has_chosen_cap(self) -> bool:
-        """Whether the operator has set a power cap."""
+        """Whether the power cap is the operator's, and not the node's default."""
         return self.has_power_cap and not self.has_default_cap
 
     def takes_stakes(self, rewards: Collection[str]) -> bool:
@@ -275,7 +277,7 @@ class Economy:
         return credits
 
     def _subscribe(self, entry: ProcessEntry) -> None:
-        if entry.job.kept is not None:  # Its attempt has had the rewards.
+        if entry.job.kept is not None:  # It only judges old work, which has had its rewards.
             self.rewards.subscribe(entry.pid, [])
             self.questions.ask(entry.pid, [])
             return
@@ -301,7 +303,6 @@ class Economy:
         return credits
 
     def forget(self, pid: int) -> None:
-        """Discards the reward and ledger state of an exited process."""
         self.rewards.forget(pid)
         self.questions.forget(pid)
         self.ledger.forget(pid)
@@ -329,7 +330,6 @@ class Economy:
         return self._mint.net_mw
 
     def set_shares(self, shares_ppm: Mapping[str, int]) -> None:
-        """Sets each account's share of future income."""
         self._income_ppm = {name: share for name, share in shares_ppm.items() if share}
         self._mint.set_shares(shares_ppm)
         self.ledger.dollar_payers.income_mw = {n: self.income_mw(n) for n in self._income_ppm}
@@ -350,7 +350,6 @@ class Economy:
         self._account_ids[name] = number
 
     def open_sponsor(self, sponsor: SponsorConfig, payer: str) -> None:
-        """Opens a sponsor and funds its escrow from `payer`."""
         self.ledger.open_sponsor(sponsor.name)
         self.ledger.endow(payer, sponsor.name, sponsor.escrow_uj)
 
@@ -413,7 +412,6 @@ class Economy:
         self._mint.set_cap(ppm)
 
     def set_idle(self, idle_power_mw: int) -> None:
-        """Updates the estimate of the node's idle power."""
         self._mint.set_idle(idle_power_mw)
 
     def income(
@@ -490,7 +488,6 @@ class Economy:
         )
 
     def totals(self, slots: Mapping[int, Slot]) -> Credits:
-        """Returns the node's credit totals by category."""
         return self.ledger.totals(dict(slots))
 
     def check(self, slots: Mapping[int, Slot], *, recounts: bool = True) -> None:

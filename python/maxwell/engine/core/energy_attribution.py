@@ -50,7 +50,6 @@ class MeteredCell(Protocol):
 
 
 def command_tariff(model: EnergyModel, node: NodeConfig) -> CommandTariff:
-    """Returns the tariff for the commands of a node."""
     return CommandTariff(
         model,
         has_core_power=node.core_power_mw is not None,
@@ -62,7 +61,6 @@ class NodeEnergy:
     """Measures the node's energy and breaks it down by consumer.
 
     Args:
-        model: the energy model used for billing.
         learns_idle: whether the idle power was measured and may be revised downward.
         by_hour: whether provenance covers recent hours instead of the whole run.
         read_cpu: returns CPU times; by default, those of this process and all its children.
@@ -96,7 +94,6 @@ class NodeEnergy:
 
     @property
     def idle_power_mw(self) -> int:
-        """The current estimate of the node's idle power."""
         return self._meter.idle_power_mw
 
     @property
@@ -141,7 +138,6 @@ class NodeEnergy:
         self._cpu.add_cell(pid)
 
     def read(self) -> NodeReading:
-        """Returns the current reading of the node's energy meter."""
         return self._meter.read()
 
     def system_uj(self, reading: NodeReading) -> int:

@@ -47,6 +47,9 @@ class JobFunds:
 
     Under an `energy_max` of 100 J, a job that used 30 J in earlier attempts and has received 60 J
     has a `headroom` of 10 J. Of a reward of 25 J, 10 J are admitted and 15 J are parked.
+
+    After `allow_rent_debt`, the cell only counts rent that the process misses. `check_rent` then
+    forgives that rent if a top-up has restored the balance, and otherwise sets `is_insolvent`.
     """
 
     def __init__(self, entry: ProcessEntry) -> None:
@@ -68,7 +71,7 @@ class JobFunds:
         self.may_owe_rent = False
         """Whether the engine, and not the cell, ends the process for unpaid rent.
 
-        A process that waits for credits has a second of rent, which a late top-up would exceed.
+        A broke process keeps only a second of rent, so the cell would kill it for a late top-up.
         """
         self.is_insolvent = False
         """Whether it has missed rent, and its account could not make up its balance."""
@@ -214,8 +217,8 @@ class JobFunds:
     def headroom(self, ledger: Ledger) -> int | None:
         """Returns the part of `energy_max` that is not spent, reserved or in the balance.
 
-        Returns None without a limit. The result is negative if it was assigned credits above
-        the limit and `admit_credits` has not withheld them yet.
+        Returns None without a limit. The result is negative if the ledger has assigned the process
+        credits above the limit, and `admit_credits` has not parked them yet.
         """
         limit_uj = self._entry.config.energy_max_uj
         if limit_uj is None:
@@ -256,7 +259,7 @@ class JobFunds:
         return min(credits, max(0, left))
 
     def _advance(self, ledger: Ledger) -> int:
-        """Returns the rent that may exceed a reservation, so that a job lives until that grows."""
+        """Returns the rent that keeps a job alive while its home node is asked to reserve more."""
         slot = self._entry.slot
         if not self._entry.job.may_reserve_more or slot is None or not self.is_low(slot):
             return 0
@@ -293,7 +296,11 @@ class JobFunds:
         return admitted
 
     def waiting_credits(self, balance: int) -> int | None:
-        """Returns the most rent that a paused process can still pay; None if nothing limits it."""
+        """Returns the most rent that a paused process can still pay; None if nothing limits it.
+
+        That is the least of the reserve for held calls, its balance and what its limits have left.
+        A refilled job that awaits the operator still gets top-ups, so its account counts too.
+        """
         entry, funding = self._entry, self._entry.config.funding
         limits = [] if entry.calls is None else [entry.calls.hold.reserve_credits]
         if not (funding.is_refilled and (entry.is_held or entry.awaits_resume)):

@@ -1,4 +1,8 @@
-"""Writes a run's event log and forwards metrics and output to observers."""
+"""Writes a run's event log and forwards metrics and output to observers.
+
+The log exists from `start` to `finish` or `close`, and drops events outside that time. The daemon
+uses a subclass, which is why `recordings` and `open_stdout` are stubs here.
+"""
 
 from __future__ import annotations
 
@@ -91,7 +95,6 @@ class Journal:
         on_warning: Callable[[str, str], None] | None,
         on_notice: Callable[[str], None] | None,
     ) -> None:
-        """Sets those of the callbacks that are given."""
         self.on_progress = on_progress or self.on_progress
         self.on_warning = on_warning or self.on_warning
         self.on_notice = on_notice or self.on_notice
@@ -170,12 +173,10 @@ class Journal:
             self._log.flush()
 
     def compiling(self, module: Compiling) -> None:
-        """Notifies the observer of a slow compilation."""
         if self._on_compile is not None:
             self._on_compile(module)
 
     def measuring(self) -> None:
-        """Notifies the observer that the one-time calibration is running."""
         if self._on_measure is not None:
             self._on_measure()
 
@@ -196,7 +197,6 @@ class Journal:
             observer(view)
 
     def output(self, t_ns: int, process: str, stream: str, data: bytes) -> None:
-        """Forwards process output to the observer and logs it."""
         if self._on_output is not None:
             self._on_output(process, stream, data, 0)
         if self._log is not None:

@@ -91,7 +91,6 @@ def process_view(entry: ProcessEntry) -> ProcessView:
 
 
 def process_record(entry: ProcessEntry) -> ProcessRecord:
-    """Returns the process's outcome and usage record."""
     slot = entry.slot or _NO_COUNTERS
     status = entry.exit_status or ExitStatus("killed", "run_ended", "never started")
     freed_bits, discarded_bits = 8 * slot.freed_bytes, 8 * slot.discarded_bytes

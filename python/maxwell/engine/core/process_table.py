@@ -1,7 +1,11 @@
 """Tracks a node's processes, and gives each a slot for its usage counters and balances.
 
-A process passes through `add`, `place`, `begin`, `end` and `forget`. A slot also names the *epoch*
-of the cluster lease that the process needs, or 0. A cell pauses it while that lease is invalid.
+A process passes through `add` (pending), `place` (funded), `begin` (started), `end` (exited) and
+`forget` (its slot is free). The daemon learns of starts and exits from the two queues that
+`drain_started` and `drain_exited` empty. `rest` and `wake` move it between `awake` and `idle`.
+
+A cluster job's slot also names the *epoch* (generation) of the node's lease that it runs under, and
+any other slot has 0. A cell pauses the process while the lease of that epoch is invalid.
 """
 
 from __future__ import annotations
@@ -67,7 +71,7 @@ class ProcessTable:
         self.last_pid = last_pid
         self._free: list[int] = []  # The indexes of the slots that can be reused.
         self._leased: set[int] = set()
-        """Indexes of the slots whose current or last process is a cluster job."""
+        """Indexes of the slots that may have an epoch, which the next process must not inherit."""
         self._final_slots: dict[int, Slot] = {}
         self._next_slot = 1  # slot 0 stays empty
         self._slots: Final = slots
@@ -89,7 +93,7 @@ class ProcessTable:
 
     @property
     def has_room(self) -> bool:
-        """Whether a usage counter slot is free for another process."""
+        """Whether a slot is free for another process."""
         return bool(self._free) or self._next_slot < self._slots.capacity
 
     def new_pid(self) -> int:
@@ -98,14 +102,12 @@ class ProcessTable:
         return self.last_pid
 
     def add(self, entry: ProcessEntry) -> None:
-        """Registers a process and allocates space for its usage counters."""
         self._allocate_slot(entry)
         self.known[entry.pid] = self.current[entry.pid] = self.pending[entry.pid] = entry
         self.awake[entry.pid] = self.by_name[entry.name] = self.by_number[entry.number] = entry
         self.by_account.setdefault(_account_key(entry), {})[entry.number] = entry
 
     def place(self, entry: ProcessEntry) -> None:
-        """Marks a process as funded and assigned to a worker."""
         entry.placed = True
         del self.pending[entry.pid]
         if entry.config.batch:
@@ -180,7 +182,6 @@ class ProcessTable:
         self._slots.set_lease(epoch, until_ms)
 
     def end(self, entry: ProcessEntry) -> None:
-        """Marks a process as exited."""
         self.wake(entry)
         del self.current[entry.pid], self.awake[entry.pid]
         self._rested.pop(entry.number, None)
@@ -202,7 +203,6 @@ class ProcessTable:
             self._started.append(entry)
 
     def drain_started(self) -> list[ProcessEntry]:
-        """Returns the processes that started since the last call."""
         taken, self._started = self._started, []
         return taken
 
@@ -212,7 +212,6 @@ class ProcessTable:
         return tuple(self._exited)
 
     def drain_exited(self) -> list[ProcessEntry]:
-        """Returns the processes that exited since the last call."""
         taken, self._exited = self._exited, []
         return taken
 

@@ -3,6 +3,9 @@
 A command is told to stop while it still has a *shutdown reserve*, a part of its limit that pays for
 its exit. A job that its account refills has a *default budget* unless it sets `energy_max`. A job
 with `on_broke = "pause"` pauses instead of ending, and pays rent from its *pause reserve*.
+
+While a command runs, `stop_status` says whether to stop it. A limit can also end it indirectly, as
+when it fails on a refused model call, so `apply_limits` decides after each exit if one is to blame.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ GRACE_NS: Final = 5_000_000_000
 
 
 def without_reserve(credits: int, held: int) -> int:
-    """Returns an account's `credits`, less a tenth of them and of what the job's calls hold."""
+    """Returns an account's `credits`, less a tenth of what it had before calls took `held`."""
     return max(0, credits - (credits + held) // SHUTDOWN_DIVISOR)
 
 
@@ -59,7 +62,6 @@ def budget_used(budget_uj: int, reserve_uj: int) -> ExitStatus:
 
 
 def taxes_erasure(entry: ProcessEntry, node: NodeConfig) -> bool:
-    """Returns whether a process pays the erasure tax."""
     return node.command_erasure_tax or entry.capabilities.always_taxed
 
 
@@ -160,7 +162,8 @@ def _has_spent_pause_reserve(entry: ProcessEntry) -> bool:
 def _cut_reply_status(entry: ProcessEntry) -> ExitStatus | None:
     """Returns the status of a command that has exited with 0, if a limit cut one of its replies.
 
-    A judge decides for its job, and a batch applies the same rule to its tasks.
+    A job with a judge is left to its verdict, and a batch applies this rule to its tasks itself.
+    A *harness* is a job with several conversations, each of which is one *sample*.
     """
     config = entry.config
     if config.judge or entry.is_batch_job or config.is_key or config.sandbox:
@@ -180,8 +183,8 @@ def _cut_reply_status(entry: ProcessEntry) -> ExitStatus | None:
 def apply_limits(ledger: Ledger, entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
     """Returns the exit status, changed to `bankrupt` if a spending limit caused the exit.
 
-    Also sets `entry.limit_reached`. Call this after closing the process's model gateway and before
-    recording its final charges in the ledger.
+    Also sets `entry.limit_reached`, which forbids a restart, even if the status stays. Call this
+    after closing the process's model gateway and before recording its final charges in the ledger.
     """
     calls, limit_uj = entry.calls, entry.config.energy_max_uj
     overrun = None if calls is None else calls.overrun_status

@@ -91,7 +91,6 @@ class WorkDir:
         return str(link)
 
     def close(self) -> None:
-        """Removes the temporary directories."""
         for directory in filter(None, (self.directory, self.shared, self._disk)):
             shutil.rmtree(directory, ignore_errors=True)
         while self._marker_fds:

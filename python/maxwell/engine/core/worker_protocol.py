@@ -198,7 +198,6 @@ _decoder: Final = msgspec.msgpack.Decoder(EpochReport)
 
 
 def encode_frame(data: object) -> bytes:
-    """Encodes `data` as a length-prefixed MessagePack frame."""
     body = _encoder.encode(data)
     assert len(body) <= FRAME_BYTES_MAX
     return frame(body)
