@@ -1,7 +1,7 @@
 """Tells the gateway's scheduler what a job bids for a *turn*: the next call at a rate limit.
 
-A winner pays a *premium* from its balance. A judged batch is also a *rival* of others, so that its
-calls may be *slowed* for a better batch, but no longer than its *patience*, which clients tolerate.
+A winner pays a *premium* from its balance. Judged batches are also *rivals*: the calls of one that
+solves less may be *slowed*, but not beyond its *patience*, the wait that its clients will tolerate.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ _BID_CAP_FACTOR: Final = 256
 _BALANCE_DIVISOR: Final = 32
 """A premium takes at most this part of the job's balance."""
 _SAVING_DIVISOR: Final = 4
-"""An automatic bid is the reserve price once a job that is not refilled has this part left."""
+"""A job with fixed funds bids only the reserve price once it has less than a quarter left."""
 
 
 class CallBids:
     """Implements `CallBidder`.
 
-    An automatic bid is that of the job's full balance. A bid that fell with the balance would give
-    more turns to an account that spreads its calls, and so its CPU time, over more jobs.
+    An automatic bid is urgency × full balance ÷ horizon. A bid that fell with the balance would
+    give more turns to an account that spreads its calls, and so its CPU time, over more jobs.
 
     Args:
         on_change: called when the job begins or ceases to wait.
@@ -82,7 +82,7 @@ class CallBids:
             return None
         has_bid = task.bid.explicit_ppm is not None
         if has_bid or task.bid.urgency_millis != task.config.urgency_millis:
-            return None  # The program has set its own.
+            return None  # The program has set its own bid, so the batch's weight does not apply.
         return Rival(pool, task.config.batch_name)
 
     @property

@@ -8,6 +8,8 @@ The gateway reserves and charges through `energy` and `dollars`, and reports eac
 - A *blocker* is a shared limit, or a provider's error, that has stopped a call.
 - Calls that wait for a limit that jobs share stand in its *queue*, which a job must first join.
 - An `UNCOUNTED` request has no price. An *unconfirmed* call (not `counted`) has reported no usage.
+- A *hindered* call was refused, cut short or delayed by a hard limit, which the bill reports.
+- A sandbox can pass from one job to another. `_entry` is the caller, and `_job` has the limits.
 
 `open_calls` starts the gateway and calls `join_limits`. For each call, the gateway asks
 `hold_if_needed`, reserves funds, reports the step `reserved`, and lets the call be sent once
@@ -82,6 +84,10 @@ _FINISHING: Final = (
 
 class ModelCalls(PurseOwner):
     """Connects one command to the model gateway, bills its calls and enforces its spending limits.
+
+    It delegates each decision. `hold` pauses calls for the operator, `_exhaustion` stops the
+    command at a limit, and `_monitor` warns. In a cluster, `_payer` asks the account's node for
+    funds, and `_gated` delays a large call until the cluster has stored its reservation.
 
     Args:
         context: provides the ledger, the event log and the command's balance.
@@ -320,7 +326,10 @@ class ModelCalls(PurseOwner):
             self.gateway.restart_transcript()
 
     def requires_bounds(self) -> bool:
-        """Returns whether a daily limit applies, or a soft job's sandbox has passed to another."""
+        """Returns whether calls must reserve their worst case even under a soft limit.
+
+        They must under a daily limit, and in a soft job's sandbox that a hard job has taken over.
+        """
         is_hardened = self._entry.config.has_soft_limit and not self._job.config.has_soft_limit
         return is_hardened or self.dollars.has_daily_limit
 
@@ -342,7 +351,7 @@ class ModelCalls(PurseOwner):
         self.energy.waive(energy_uj)
 
     def on_served(self) -> None:
-        """Has the scheduler retry the calls that wait."""
+        """Has the scheduler retry the calls that wait, and pauses or resumes the time limit."""
         context, entry, calls = self._context, self._entry, self.gateway.calls
         context.scheduler.track(self.gateway)
         if self._has_stale_queues and not (calls.is_waiting or calls.in_flight):
@@ -355,7 +364,6 @@ class ModelCalls(PurseOwner):
             context.held_time.track(entry, context.now_ns, is_held=is_held and not self._is_closed)
 
     def on_silence(self, model: str, silent_s: int) -> None:
-        """Reports a stalled stream."""
         self._monitor.check_silence(model, silent_s)
 
     def hold_if_needed(self, request: Reserve) -> bool:
@@ -429,7 +437,6 @@ class ModelCalls(PurseOwner):
         return self._exhaustion.loop
 
     def stop_status(self, now_ns: int) -> ExitStatus | None:
-        """Returns the command's exit status if it must stop."""
         if self.hold.cause is not None:
             return None if self.hold.is_waiting else self.hold.status
         return self._exhaustion.stop_status(now_ns)
@@ -450,10 +457,7 @@ class ModelCalls(PurseOwner):
         return cost == purse.spent + purse.overrun and purse.reserved == NOTHING
 
     def annotate(self, process: ProcessRecord) -> ProcessRecord:
-        """Returns the process record with details about its model call limits added.
-
-        The details are the grant's dollar limit and the options that would allow a refused call.
-        """
+        """Adds the conversations, the grant's limit, and a loop or the remedy for a refusal."""
         if conversations := self._conversation_bills.summary():
             process = msgspec.structs.replace(process, conversations=conversations)
         shows_grant = process.spend_max_microusd is None and self._purse.overrun == NOTHING
@@ -523,7 +527,11 @@ class ModelCalls(PurseOwner):
             )
 
     def on_step(self, step: CallStep, call: Call | None) -> None:
-        """Bills, logs and stores a reservation, a settlement or a refusal."""
+        """Bills, logs and stores a reservation, a settlement or a refusal.
+
+        A reservation only causes warnings, and any other step updates the bill. Then `_exhaustion`
+        sees the step, the journal logs it, and the usage store saves it unless it is a refusal.
+        """
         entry = self._entry
         self._context.engine.wake(entry)
         if call is not None:
@@ -560,7 +568,7 @@ class ModelCalls(PurseOwner):
         saved, unix_ns = self.gateway.conversations, self.gateway.process.clock.wall_ns()
         if saved.on_step is not None:
             saved.on_step(step.call)
-        # In microseconds, it is exact in JavaScript too.
+        # `start_id` is the time of the first step, in microseconds so that JavaScript can hold it.
         saved.start_id = saved.start_id or unix_ns // 1_000
         grant = entry.config.account if self._is_granted else ""
         event = CallEvent(
@@ -626,7 +634,7 @@ class ModelCalls(PurseOwner):
         if step.step == "settled" and step.call.operation == UNCOUNTED:
             return
         blocker = step.call.blocker
-        if step.step == "refused" and step.number and not step.purse:
+        if step.step == "refused" and step.number and not step.purse:  # The job lacked funds.
             blocker = self.dollars.blocker(step.amount.cost_microusd)
         if blocker:
             self._blocker = blocker
@@ -656,7 +664,6 @@ class ModelCalls(PurseOwner):
         return self._has_energy_grant or self._job.config.energy_max_uj is not None
 
     def _may_soften(self) -> bool:
-        """Returns whether the job would be accepted with `--soft-limit`."""
         return may_soften(self._context.ledger, self._job.config)
 
     def _has_limit(self) -> bool:
@@ -760,7 +767,7 @@ def open_calls(
 
 
 def _has_whole_bill(entry: ProcessEntry) -> bool:
-    """Returns False before a job's judge, and for the judge of a kept attempt."""
+    """Returns False if a judge has yet to run, or runs without the bill of the judged command."""
     if not entry.config.judge:
         return True
     return entry.job.is_judge and entry.job.kept is None

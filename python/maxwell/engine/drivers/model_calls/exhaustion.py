@@ -43,8 +43,8 @@ class Exhaustion:
 
     Attributes:
         refusal: the last call refused for lack of funds, until another call is allowed.
-        finishing: that time, if a limit is exhausted.
-        loop: does the same for a conversation that is refused because it loops.
+        finishing: the time that the command has left to finish, if a limit is exhausted.
+        loop: decides separately when to stop a command whose calls are refused because it loops.
     """
 
     def __init__(
@@ -86,7 +86,7 @@ class Exhaustion:
         return out_of_funds(reason)
 
     def stop_status(self, now_ns: int) -> ExitStatus | None:
-        """Returns the command's exit status if its time is up."""
+        """Returns the command's exit status if its time to finish is over."""
         if status := self.loop.stop_status(now_ns):
             return status
         if self.finishing is None or not self.finishing.poll(now_ns, self._cpu_time()):
@@ -120,7 +120,7 @@ class Exhaustion:
                 self._on_refused(step, now_ns, is_looping=is_looping)
 
     def _follow_loops(self, step: CallStep, now_ns: int) -> None:
-        """Follows a command's loops. A key or sandbox is not stopped, but an owner is told."""
+        """Follows refused loops. They stop no key or sandbox, but a sandbox's job is told."""
         entry = self._entry
         if not (entry.config.is_key or entry.config.sandbox):
             self.loop.on_step(step, now_ns, is_in_flight=bool(self._in_flight))

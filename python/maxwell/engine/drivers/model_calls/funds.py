@@ -137,7 +137,11 @@ class CallDollars(_CallFunds):
         self._prior_microusd = total(self._entry.job.prior.models).cost_microusd
 
     def rooms(self) -> Room:
-        """Returns the micro-dollars that a call may reserve."""
+        """Returns the micro-dollars that a call may reserve.
+
+        A job shares its `spend_max` with its sandboxes, so each counts what the others have spent
+        or reserved. The payer's room is the least of its grants, batch total and daily limit.
+        """
         entry = self._entry
         own = entry.config.spend_max_microusd  # The operator can raise it.
         if own is not None:
@@ -255,11 +259,9 @@ class CallDollars(_CallFunds):
         self.reserved += units
 
     def release(self, units: int) -> None:
-        """Frees a reservation."""
         self.hold(-units)
 
     def spend(self, units: int) -> None:
-        """Moves `units` from the reserved amount to the spent amount."""
         self.reserved -= units
         self.spent += units
         self.limits.spend(units)
@@ -363,7 +365,6 @@ class CallEnergy(_CallFunds):
 
     @property
     def room(self) -> int | None:
-        """The largest amount that a model call may reserve, or None if unlimited."""
         entry = self._entry
         if self.is_paid or entry.owner or entry.config.energy_max_uj is not None:
             return self.rooms().usable
@@ -382,6 +383,7 @@ class CallEnergy(_CallFunds):
         return self._rooms(keeps_reserves=False).usable
 
     def _rooms(self, *, keeps_reserves: bool) -> Room:
+        """The limit's room includes the purse, whose credits `headroom` counts as already used."""
         limit = self._room_in_owner(keeps_reserve=keeps_reserves)
         energy_max_uj = self._entry.config.energy_max_uj
         if energy_max_uj is None and not self.is_paid:
@@ -452,10 +454,6 @@ class CallEnergy(_CallFunds):
         ]
 
     def hold(self, units: int) -> None:
-        """Reserves `units` microjoules for a call.
-
-        Any part taken from the process's balance stays pending until `withdrawn` confirms it.
-        """
         outside = self._outside_part(units)
         if outside and self.is_paid and not self._is_remote:
             self._ledger.hold_call(self._account, outside)
@@ -500,12 +498,10 @@ class CallEnergy(_CallFunds):
         self._reconcile()
 
     def release(self, units: int) -> None:
-        """Frees a reservation."""
         self.reserved -= units
         self._reconcile()
 
     def spend(self, units: int) -> None:
-        """Moves `units` from the reserved amount to the spent amount."""
         self.reserved -= units
         self.spent += units
         waived = min(units, self._waiver)
@@ -522,7 +518,7 @@ class CallEnergy(_CallFunds):
             self._unrecorded = 0
             return
 
-        # Spending is paid from the outside part first, and the remaining calls keep it first.
+        # The outside part goes first, both to pay for spending and to back the open reservations.
         outside_price = min(self._unrecorded, self._outside_held)
         purse_price = min(self._unrecorded - outside_price, self._purse_held)
         outside_kept = min(self._outside_held - outside_price, self.reserved)

@@ -1,4 +1,8 @@
-"""Runs the model gateway that the engine's commands share."""
+"""Runs the model gateway that the engine's commands share.
+
+`start` gives a command its `billing.ModelCalls`, as `entry.calls`, and `before_exit` closes it. The
+manager is also the `context` of those objects, through which they reach the ledger and schedulers.
+"""
 
 from __future__ import annotations
 
@@ -121,8 +125,8 @@ class GatewayManager(Subsystem):
         """Adds a command to the gateway if it needs one, and returns its environment.
 
         The gateway replaces the real keys of the providers that it routes. Under a dollar limit,
-        other keys are *withheld*, because their calls could not be counted. Those in `kept` pass
-        unchanged.
+        other keys are *withheld*, because their calls could not be counted. `kept` has the AWS
+        credentials that the gateway does not route, which pass unchanged.
 
         Raises:
             ConfigError: the command has a limit that could not be enforced.
@@ -236,7 +240,6 @@ class GatewayManager(Subsystem):
 
     @property
     def now_ns(self) -> int:
-        """Nanoseconds since the engine started."""
         return self.engine.clock.elapsed_ns
 
     # BalanceAccess.
@@ -245,7 +248,6 @@ class GatewayManager(Subsystem):
         self.engine.settle(entry)
 
     def withdraw(self, entry: ProcessEntry, credits: int) -> None:
-        """Asks the scheduler to debit `credits` from a process's balance for a model call."""
         self.engine.send(entry, {"op": "withdraw", "pid": entry.pid, "credits": credits})
 
     def fund(self, entry: ProcessEntry, credits: int) -> None:

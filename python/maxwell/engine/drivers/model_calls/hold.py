@@ -38,6 +38,9 @@ class _Hold(NamedTuple):
 class CallHold:
     """Decides whether one command's calls must wait for the operator.
 
+    A hold begins in `begin_if_needed`, and `is_waiting` until `release` clears it. Once its reserve
+    is spent or `expire` is called, the hold stays but no longer waits: `status` ends the command.
+
     Args:
         on_change: called when a hold begins or is released.
     """
@@ -117,12 +120,10 @@ class CallHold:
 
     @property
     def cause(self) -> Cause | None:
-        """Why calls are held; None if they are not."""
         return None if self._hold is None else self._hold.cause
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the command is waiting for the operator."""
         return self._hold is not None and self.reserve_credits != 0
 
     @property

@@ -4,7 +4,8 @@ A key's process runs nothing. It has no cell and no balance, so it pays no rent,
 pays for its calls and their premiums directly. It ends when it has been idle for long.
 
 A key ends in two other ways. It *retires* when another node takes over its account: its sent calls
-finish first. At a shutdown it is *delivering* until its clients have read their replies.
+finish first. At a shutdown it is *delivering* until its clients have read their replies. In both
+cases, `on_epoch` *drains* its gateway, so that the calls that have not been sent fail.
 """
 
 from __future__ import annotations

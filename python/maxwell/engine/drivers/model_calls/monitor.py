@@ -42,10 +42,10 @@ class CallMonitor:
         self._subjects: dict[str, set[object]] = {}
         self.loop: Loop | None = None
         self.silence = ""
-        self._conversation = 0
+        self._conversation = 0  # The conversation that `loop` is in.
         self._pause_warning: str | None = None
         self._daily_warning = ""
-        self._conditional: set[str] = set()
+        self._conditional: set[str] = set()  # The warnings that were given with a `holds` test.
 
     def warn(
         self, kind: str, subject: object, text: str, holds: Callable[[], bool] | None = None

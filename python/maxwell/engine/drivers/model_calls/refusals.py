@@ -35,12 +35,10 @@ class RefusedCall(NamedTuple):
 
     @property
     def status(self) -> ExitStatus:
-        """The exit status of a process that fails because of this refusal."""
         return ExitStatus("bankrupt", self.cause, f"a model call was refused: {self.shortfall}")
 
     @property
     def message(self) -> str:
-        """The error message for the client."""
         text = f"the Maxwell budget does not allow this call: {self.shortfall}"
         if not self.options:
             return text
@@ -61,6 +59,9 @@ def refused_call(
 
     `shared_limit` names the daily limit or the batch's total if the call exceeds it. `advised`
     holds the limits that the job's earlier refusals needed, and is raised to cover this one too.
+
+    Four things may be short, and are checked in turn: the payer's energy, `energy_max`, `spend_max`
+    and the grant's dollars. Each adds a raised limit to `options`, or else a sentence to `texts`.
     """
     config, needed = entry.config, step.amount
     texts = [refusal_text(step)]

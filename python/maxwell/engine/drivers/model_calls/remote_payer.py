@@ -7,7 +7,8 @@ The others report each change at once.
 
 A *lease* is an amount that the payer lets a job spend without asking. A call beyond it waits until
 a report has carried its *ask* and the answer has approved it. A *share* is the job's part of what
-the payer has set aside for this node.
+the payer has set aside for this node. The lease is kept as a *ceiling* on the share's total: a job
+that reports $3 spent and is leased $2 may spend and reserve up to $5 in all.
 """
 
 from __future__ import annotations
@@ -186,7 +187,7 @@ class RemotePayer:
         number: the process's number, by which answers find it.
         job: the process, or the job that owns it if it is a sandbox.
         home: the name of the payer's node.
-        delayed: see `CallAnswer`. It is empty while the payer is unreachable.
+        delayed: the calls of a runaway task that the payer holds back; empty during an outage.
     """
 
     def __init__(

@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from maxwell.runtimes.command.handle import SupervisorHandle
 
 FINAL_READING_POLL_S: Final = 0.05
-
 _HELD_CALL_POLL_S: Final = 0.05
 
 
@@ -140,7 +139,7 @@ class DirectDriver(CommandDriver):
         )
 
     def send_ceiling(self) -> None:
-        """Sends the supervisor a CPU time limit based on the command's remaining credits."""
+        """Sends the supervisor the CPU time that the command's remaining credits allow."""
         self._supervisor.allow(*self._scheduler.ceilings_ns())
 
     def stop(self, entry: ProcessEntry, status: ExitStatus) -> None:
@@ -177,9 +176,8 @@ class DirectDriver(CommandDriver):
         now_ns = engine.clock.elapsed_ns
         if monitor.is_done:
             while entry.gpu is not None and not entry.gpu.finish(engine.clock.source):
-                engine.clock.source.sleep(
-                    FINAL_READING_POLL_S
-                )  # The closed socket would end `wait` at once.
+                # The supervisor's closed socket would end the scheduler's `wait` at once.
+                engine.clock.source.sleep(FINAL_READING_POLL_S)
                 engine.end_epoch()
             if self._calls is not None and self._calls.last_replies.defer(entry, lambda: None):
                 self._calls.last_replies.wait(self.on_last_replies, self.skips_last_replies)

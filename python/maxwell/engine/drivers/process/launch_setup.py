@@ -1,4 +1,9 @@
-"""Prepares a command's environment, model gateway and sandbox, the same way in every mode."""
+"""Prepares a command's environment, model gateway and sandbox, the same way in every mode.
+
+`CommandDriver.prepare` checks a job when it is submitted. At each start, `launch_config` chooses
+between its command and its judge, and `prepare_launch` turns that into a `LaunchSpec`. In these
+functions, `config` has what starts now, and `entry.config` has the options of the whole job.
+"""
 
 from __future__ import annotations
 
@@ -110,7 +115,7 @@ def command_environment(spec: JobRequest) -> dict[str, str]:
 
 
 def needs_gateway(spec: ProcessConfig, environ: Mapping[str, str]) -> bool:
-    """Returns whether a command has an option for model calls, or a configured provider."""
+    """Returns whether a command has an option for model calls, or a provider's settings."""
     return spec.expects_model_calls or is_set_up(environ)
 
 
@@ -286,7 +291,7 @@ def check_sandbox(spec: ProcessConfig, environ: Mapping[str, str]) -> None:
 
 
 def _check_secrets(specs: Sequence[ProcessConfig]) -> dict[str, tuple[str, ...]]:
-    """Returns `secrets_to_hide` for each sandbox. The sender has checked a cluster job's copy."""
+    """Returns the files to hide from each job. Skips cluster jobs, whose sender has checked."""
     from maxwell.runtimes.ignored_secrets import secrets_to_hide
 
     check = cache(secrets_to_hide)  # The copies of a process share their directory.
@@ -360,10 +365,7 @@ class _Digest(msgspec.Struct, frozen=True):
 
 
 def admitted_program(name: str, environ: Mapping[str, str]) -> PreparedWorkload:
-    """Returns workload metadata that identifies an executable by its SHA-256.
-
-    The module size is 0, so no compilation fee is charged.
-    """
+    """Identifies an executable by its SHA-256. It has no module, and so no compilation fee."""
     path = Path(shutil.which(name, path=environ.get("PATH", os.defpath)) or name)
     try:
         status = path.stat()

@@ -33,6 +33,10 @@ class CommandMonitor:
     process exits are ignored. For a command scheduled by a cell (a per-core worker process), a
     kill request or an exceeded resource limit overrides any earlier cause.
 
+    A command `is_running` until it exits by itself (`has_finished`) or a stop sets `_status`.
+    `terminate` stops it with a grace period, `kill` without one, and `abort` also skips the wait
+    for the supervisor's last report, `gone`. Either `gone` or `abort` sets `is_done`.
+
     Args:
         memory_max_bytes: the command's memory limit, for the exit reason.
         on_cell: whether a cell schedules the command. Some exit reasons and codes differ from a
@@ -107,7 +111,6 @@ class CommandMonitor:
             self._set_status(status)
 
     def on_disconnect(self) -> None:
-        """Records that the supervisor has closed its socket."""
         lost = ExitStatus("lost", "supervisor_lost", "its supervisor process was killed")
         self.abort(lost if self._on_cell else self._status or lost)
 
@@ -131,7 +134,6 @@ class CommandMonitor:
             self._signals.append(signal.SIGCONT)
 
     def kill(self, status: ExitStatus) -> None:
-        """Queues SIGKILL."""
         self._set_status(status)
         self._signals.append(signal.SIGKILL)
 
@@ -161,7 +163,7 @@ class CommandMonitor:
             self.terminate(status, now_ns)
 
     def await_last_report(self, status: ExitStatus, now_ns: int) -> None:
-        """Lets a command that `has_finished` end with `status` only if its supervisor is stuck."""
+        """Keeps a finished command's own status, but has `tick` use `status` if `gone` is late."""
         if self._fallback is None:
             self._fallback = now_ns + LAST_REPORT_TIMEOUT_NS, status
 

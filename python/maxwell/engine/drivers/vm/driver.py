@@ -3,6 +3,9 @@
 A VM's runner and monitor are an ordinary process tree, so the process driver schedules, bills and
 kills them. This driver adds slow preparation in background threads, and suspension to disk.
 
+`start` puts a VM in `_pending` while a thread prepares it. `poll` then calls `_start_runner`, which
+moves it to `_vms`. Its entry in `_disks` lasts from `start` until `final_status` checks its files.
+
 A *hold* keeps a VM on disk for a move or a shutdown. `_update` advances a VM after each report or
 request, and in every epoch: its `VmMonitor` handles stops, and its `Suspension` the disk.
 """
@@ -301,7 +304,6 @@ class VmDriver(ProcessDriver):
             self._engine.end(entry, restore_failure(error), self._engine.clock.elapsed_ns)
 
     def _register(self, pending: _PendingStart, fields: Message) -> None:
-        """Registers a started runner with its worker."""
         vm = self._vms[pending.entry.pid]
         pending.ready(fields | vm.suspension.spawn_fields(self._tariff.power_mw))
 
@@ -371,7 +373,6 @@ class VmDriver(ProcessDriver):
         self._update(vm)
 
     def release(self, entry: ProcessEntry) -> None:
-        """Lets a VM that is held for a move resume."""
         vm = self._vms.get(entry.pid)
         if vm is not None and (hold := vm.suspension.hold) is not None and hold.cause == "move":
             vm.suspension.release("the request was cancelled")
@@ -484,6 +485,7 @@ class VmDriver(ProcessDriver):
         return any(vm.tree.entry.is_scheduled for vm in self._vms.values())
 
     def stop(self, entry: ProcessEntry, status: ExitStatus) -> None:
+        """Stops a VM. One that is about to resume does so first, unless it is stopped twice."""
         is_first = self._early_stops.pop(entry.pid, None) is None
         if is_first and status.cause not in RESCHEDULED and self._is_about_to_resume(entry):
             self._early_stops[entry.pid] = entry.kill_status = status
@@ -506,7 +508,6 @@ class VmDriver(ProcessDriver):
         return status if results is None else results.settle(status)
 
     def destroy(self, entry: ProcessEntry) -> None:
-        """Kills the VM and deletes its checkpoint."""
         self._pending.pop(entry.pid, None)
         super().destroy(entry)
         self._delete_checkpoint(entry)

@@ -48,9 +48,9 @@ class ImageHolds:
         self.results: Final = ResultQueue[tuple[_Request, _Hold | OSError | MaxwellError]]()
         # A pull that waits for room must not take a thread from the jobs that would make room.
         self._pool = BackgroundPool()
-        self._stacks: dict[str, ExitStack] = {}
+        self._stacks: dict[str, ExitStack] = {}  # By digest. Closing a stack releases its image.
         self._users = Counter[str]()
-        self._digest_of: dict[int, str] = {}
+        self._digest_of: dict[int, str] = {}  # By pid, for the processes that `_users` counts.
 
     def register(self, entry: ProcessEntry) -> None:
         """Makes a process a user of its image, if that is held."""

@@ -1,6 +1,9 @@
 """Prepares a VM and its runner, the same way in every mode.
 
 `maxwell.runtimes.vm` is imported on demand, so that a daemon without VMs does not load it.
+
+A VM is *admitted* when it is submitted: `prepare_machine` finds its image and template, or
+`admit_without_image` puts that off. At its start come `open_vm_services` and `runner_launch`.
 """
 
 from __future__ import annotations
@@ -128,7 +131,6 @@ def has_manifest(checkpoint: Path) -> bool:
 
 
 def admitted_machine(prepared: PreparedVm) -> PreparedWorkload:
-    """Returns workload metadata that identifies a VM by the digest of its image."""
     machine = prepared.machine
     dumped_bytes = machine.memory_mib << 20 if machine.backend.monitor == "firecracker" else 0
     backend = AdmittedVm(machine.backend.description, machine.backend.is_emulated, dumped_bytes)

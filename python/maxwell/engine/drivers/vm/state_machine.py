@@ -34,6 +34,8 @@ class VmMonitor(CommandMonitor):
 
     A stop has two stages. The command gets a grace period, and is then killed inside the guest. The
     VM is then *finishing*: it copies its files back until it is done or reaches a limit.
+    `terminate` begins the first stage, `tick` or `cut_off` the second, and `_give_up` kills the VM.
+    If the command has already exited, a stop skips the first stage; see `_late_status`.
 
     Attributes:
         is_finishing: whether the second stage has begun.
@@ -91,7 +93,6 @@ class VmMonitor(CommandMonitor):
                 super().on_report(report)
 
     def warn(self, text: str) -> None:
-        """Records a warning, unless it is a duplicate."""
         if text not in self._seen_warnings and len(self._seen_warnings) < WARNINGS_MAX:
             self._seen_warnings.add(text)
             self._warnings.append(text)
@@ -184,7 +185,7 @@ class VmMonitor(CommandMonitor):
                 return restore_failure(failure)
             reason = f"could not resume from disk: {failure.message} ({failure.code})"
             return ExitStatus("lost", "vm_failed", reason)
-        if self.returncode in {126, 127}:
+        if self.returncode in {126, 127}:  # The guest could not execute or find the command.
             reason = f"could not start: {failure.message}"
             return ExitStatus("trapped", "start_failed", reason, self.returncode)
         reason = f"{failure.message} ({failure.code})"

@@ -88,12 +88,10 @@ class Suspension:
 
     Args:
         entry: the VM. If it has a checkpoint, its runner begins by restoring it.
-        monitor: the VM's state machine.
         supervisor: passes requests to the runner.
         directory: returns the parent directory of checkpoints.
 
     Attributes:
-        hold: the current hold, if any.
         pause_failure: why the VM is frozen in memory, although it is paused.
     """
 
@@ -213,7 +211,7 @@ class Suspension:
                 slot.memory_bytes, self._dumped_bytes, market.power_mw, slot.price_ppm
             )
             self._sync_credits = sync_credits(market.power_mw, slot.price_ppm)
-        # The worker leaves this to the driver, so that the files are saved.
+        # The cell does not kill a VM for unpaid rent. The driver stops it, so its files are saved.
         if slot.rent_unpaid and not self._entry.funds.may_owe_rent:
             reserve = self._rent_reserve()
             no_rent = out_of_funds("ran out of credits for memory rent")
@@ -243,7 +241,7 @@ class Suspension:
     def _check_pause(self, slot: Slot, market: Market) -> None:
         """Records whether a paused VM has to stay in memory, and when it has come to rest."""
         entry = self._entry
-        # Nobody repeats the pause of a `CallHold`, so it tries again once it has been funded.
+        # A user can repeat a failed pause, but a `CallHold` cannot, so its funds are rechecked.
         awaits_funds = self.pause_failure == _UNAFFORDABLE and not entry.job.is_paused_by_user
         if awaits_funds or not self._is_paused:
             self.pause_failure = ""

@@ -58,7 +58,6 @@ def energy_model(
 
     Args:
         node: the configuration with the user's power overrides, if any.
-        cells: the number of cells.
         on_measure: called from another thread if calibration takes over a second.
     """
     core = node.core_power_mw if node else None
@@ -158,10 +157,8 @@ def check_idle_power(
 ) -> tuple[EnergyModel, bool, bool]:
     """Measures the idle power again if the model's would use up the node's power cap.
 
-    Returns:
-        A tuple of the model and two flags. The first flag is true if the idle power is reliable
-        enough to reject a power cap below it. The second is true if the idle power may be revised
-        downward.
+    Returns the model, whether its idle power is reliable enough to reject a power cap below it, and
+    whether that power may be revised downward.
     """
     learns_idle = model.provenance == "silicon" and config.idle_power_mw is None
     cap_mw = config.power_mw
@@ -180,7 +177,7 @@ def check_idle_power(
 def _cache_key(*, counters: bool) -> str:
     """Returns a cache key naming the readable energy counters, which affect the result.
 
-    So does an address-space limit, under which the benchmarks may run with bounds checks.
+    It also names any address-space limit, under which the benchmarks may run with bounds checks.
     """
     zones = find_zones(HostPaths()) if counters else ()
     key = " ".join(("counters", *(zone.domain for zone in zones)))
@@ -226,7 +223,6 @@ def _notify_if_slow(notify: Callable[[], None] | None) -> Generator[None]:
 
 
 def sample_bytes(name: str) -> bytes:
-    """Returns the contents of a bundled sample Wasm module."""
     return files("maxwell.samples").joinpath(f"{name}.wasm").read_bytes()
 
 

@@ -34,7 +34,6 @@ class DirectoryCopies:
     Args:
         work_dir: the run's temporary directory.
         base: the fleet directory. Warnings use paths relative to it, so they are reproducible.
-        warn: receives warnings for the run report.
         is_cancelled: returns whether the user has cancelled, to abort a copy.
     """
 
@@ -90,10 +89,7 @@ class DirectoryCopies:
             shutil.rmtree(copy.directory, ignore_errors=True)
 
     def close(self) -> None:
-        """Writes back any copies that remain after a failed run.
-
-        A failed run has no report, so warnings go to the log.
-        """
+        """Writes back the copies of a failed run. It has no report, so warnings go to the log."""
         self._warn = _log.warning
         for process in {process: None for process, _ in self._copies}:
             self.write_back(process)

@@ -36,7 +36,6 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     """A module whose metering overhead may be sampled."""
 
     digest: str
-    """The module's content digest."""
     path: Path
     args: tuple[str, ...]
     """The arguments, starting with the program name."""

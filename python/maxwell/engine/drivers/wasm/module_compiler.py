@@ -83,8 +83,6 @@ class ModuleCompiler:
         cache: the cache directory; None disables caching.
         environ: the environment of the admission subprocesses.
         on_compile: progress callback, invoked on the thread that calls `admit_all`.
-        warn: receives warnings for the run report.
-        metering: the metering mode to compile for.
     """
 
     def __init__(
@@ -119,7 +117,7 @@ class ModuleCompiler:
         self.open_cache()
         names = {path: name for name, path in reversed(list(modules))}
         digests = {path: _digest(path, name) for path, name in names.items()}
-        # Identical files are admitted only once.
+        # Identical files are admitted only once. Reversing makes the first name and path win.
         first = {digest: path for path, digest in reversed(digests.items())}
         by_digest = {digest: self._load_cached(digest, path) for digest, path in first.items()}
         missing = {

@@ -122,11 +122,7 @@ class GuestStreams:
             self._stdin_socket.shutdown(socket.SHUT_RDWR)
 
     def close(self, *, timeout_s: float | None = None) -> int:
-        """Drains pending output and returns the number of bytes left unwritten.
-
-        Args:
-            timeout_s: the timeout; None waits indefinitely or until Ctrl-C.
-        """
+        """Drains pending output, until any timeout or Ctrl-C; returns the bytes left unwritten."""
         self.close_stdin()
         self._queue.put(None)
         deadline = None if timeout_s is None else SYSTEM_CLOCK.monotonic_s() + timeout_s
@@ -149,7 +145,7 @@ class GuestStreams:
 
     def _relay_stdin(self) -> None:
         with suppress(OSError):
-            while self._stdin_socket.recv(1):
+            while self._stdin_socket.recv(1):  # A cell sends one byte to ask for a chunk.
                 try:
                     data = fdio.read(self._stdin, RELAY_BYTES)
                 except OSError as error:
@@ -163,7 +159,7 @@ class GuestStreams:
                 self._stdin_socket.send(data)
 
     def _relay_output(self) -> None:
-        unterminated = ""
+        unterminated = ""  # The stream of the last write, if that did not end its line.
         while (item := self._queue.get()) is not None:
             stream, data = item
             if stream not in self.failures:

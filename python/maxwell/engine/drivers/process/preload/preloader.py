@@ -47,7 +47,7 @@ FORKS_MAX: Final = 16
 IMPORTS_MAX: Final = 4_096
 """Real agents have about twenty imports that are not nested in another."""
 PROCESSES_MAX: Final = 5
-"""How many shared processes may be lost in a row, before one has forked as many jobs."""
+"""Sharing stops after this many lost processes. One that forked this many jobs resets the count."""
 _REPORTS_PER_POLL: Final = 64
 
 
@@ -78,6 +78,10 @@ def ordinary_start_warning(reason: str, *, is_judge: bool) -> str:
 
 class Preloader:
     """Keeps a shared process for one profile.
+
+    Jobs queue in `_held`. Before each fork, `_prepare_fork` starts the shared process if there is
+    none, awaits its reply, lets it import what jobs have reported, and waits while the first job is
+    still *learning* (reporting its imports). After `_turn_off`, all jobs start the ordinary way.
 
     Args:
         sandbox: the words that confine the shared process, if its tasks are confined.
@@ -240,7 +244,7 @@ class Preloader:
         self._reply_due_ns = self._now_ns + REPLY_NS_MAX
 
     def _send_imports(self, process: SharedProcess) -> None:
-        """Sends as many as fit in a packet. None is larger than half of one."""
+        """Sends the next imports. They fit in a packet, as no import exceeds half of a packet."""
         packet: list[Import] = []
         size_bytes = 0
         while self._unsent and size_bytes < PACKET_BYTES_MAX // 4:
@@ -311,7 +315,7 @@ class Preloader:
         self._owner.warn(ordinary_start_warning(reason, is_judge=self._profile.is_judge))
 
     def measure(self) -> None:
-        """Charges for what the shared process has used since the last call."""
+        """Charges the batch for what the shared process has used since the last call."""
         if self._process is not None:
             self._owner.charge(*self._process.take_usage(self._now_ns))
 

@@ -73,7 +73,7 @@ class SharedProcess:
             socket.send_fds(self._socket, [msgspec.json.encode(message)], descriptors)
 
     def send_with_listener(self, message: object, path: Path) -> None:
-        """Also gives it the only descriptor of a socket, which thus closes when it exits."""
+        """Sends a listening socket too. No copy stays here, so it closes with the process."""
         path.unlink(missing_ok=True)
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
             listener.bind(str(path))

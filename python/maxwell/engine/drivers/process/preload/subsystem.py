@@ -8,7 +8,8 @@ and the batch's totals.
 The CPU time of shared processes belongs in `ProcessDriver.cpu_ns`. Charges that are added after the
 batch's last exit on this node are never collected, so `before_exit` samples the processes first.
 
-A *launcher*, such as `uv run`, is first run once to learn which Python it starts.
+`launch` passes a Python job to `_fork`. If a *launcher* such as `uv run` starts the job, then
+`_ask_launcher` first runs that once, to learn which Python it starts.
 """
 
 from __future__ import annotations
@@ -95,7 +96,7 @@ class _Batch:
             self._warnings.append(text)
 
     def would_gain(self, command: PythonCommand, cwd: str) -> bool:
-        """Returns whether a job should be forked by default, and counts it if it might."""
+        """Returns whether a fork pays: with heavy imports, or after many jobs with light ones."""
         weight = import_weight(command, cwd)
         if weight == "light":
             self.light_starts += 1
@@ -151,7 +152,6 @@ class PreloadSubsystem(Subsystem):
 
     @property
     def poll_fd(self) -> int:
-        """Readable when a shared process or a task has sent a message."""
         return self._selector.fileno()
 
     def launch(
@@ -291,7 +291,7 @@ class PreloadSubsystem(Subsystem):
                 self.end_batch(name)
 
     def before_exit(self, entry: ProcessEntry) -> None:
-        """Has a process take the charges and warnings so far to its batch."""
+        """Attaches the shared processes' charges and warnings so far to a job that is exiting."""
         batch = self._batches.get(entry.config.batch_name)
         if batch is None or entry.pid not in batch.pids:
             return
@@ -325,5 +325,5 @@ def _forked(launch: LaunchSpec, spec: bytes, preloader: Preloader, shared_pid: i
 
 
 def _is_meant_to_fork(config: JobRequest, *, is_judge: bool) -> bool:
-    """A batch may be preloaded only for its command, or only for its judge function."""
+    """Returns whether `--preload` was meant for this program, and not for the job's other one."""
     return "python" in config.judge if is_judge else function_of(config.judge) is None
