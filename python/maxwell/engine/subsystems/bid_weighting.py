@@ -4,6 +4,9 @@
 a daemon's default account. *Bits* score the results and predictions that rewards have verified,
 in units of 2^-32 (`_q32`). A bidder without rewards can earn none, so its history is cleared
 whenever it prints *novel* output, and its multiplier falls only while it repeats itself.
+
+At each settlement, `_count` adds each process's new bits and energy to its `_Bidder`. `_Earners`
+then averages the bidders that call models, and `_update` sends any changed multiplier to the cells.
 """
 
 from __future__ import annotations
@@ -114,7 +117,7 @@ class _Earners:
         self._used_uj -= used_uj
 
     def take_outdated(self) -> dict[_BidderKey, None]:
-        """Updates the average if it has drifted, and then returns every bidder, even idle ones."""
+        """Returns the bidders to rate again: all of them if the average has drifted, or none."""
         if not self._used_uj:
             self.average_q32 = None
             return {}
@@ -160,14 +163,12 @@ class BidWeighting(Subsystem):
         self._repeat_counts: dict[int, int] = {}
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
-        """Returns a new process's bid multiplier."""
         ppm = self._bidders[self._count(entry)].quality.ppm
         # A cell ignores the field for a bidder ID that it knows, and the daemon reuses those IDs.
         self._send(entry, ppm)
         return {"quality_ppm": ppm}
 
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
-        """Checks the output of a process without rewards for repetition."""
         if isinstance(event, Output) and not entry.config.rewards and entry.is_alive:
             self._novelty.setdefault(entry.number, NoveltyDetector()).feed(event.data)
 
@@ -201,7 +202,6 @@ class BidWeighting(Subsystem):
         self._send(next(reversed(bidder.entries.values())), quality.ppm)
 
     def before_exit(self, entry: ProcessEntry) -> None:
-        """Stops tracking an exiting process's output and calls."""
         self._novelty.pop(entry.number, None)
         if (counted := self._counted.get(entry.number)) is not None:
             self._bidders[counted.key].callers.discard(entry.number)

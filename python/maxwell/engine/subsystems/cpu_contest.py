@@ -4,7 +4,10 @@ Rivals are either judged batches, weighed by their verdicts, or accounts and gra
 dollar limit, weighed by their bid multipliers. CPU time is scarce if the cores are full, or if the
 paying account's income cannot keep them busy. An *allowance* is the energy that a rival may still
 spend on it. A rival with less than the best weight `is_behind`, and an *outsider* is a job of no
-rival.
+rival. The others are *leaders*, and a leader is *proven* once it has results.
+
+Suppose that cores are full, and two batches have shares of 80 % and 20 %. The leader has no limit.
+If both together spend 10 J in a settlement, the other's allowance grows by 2 J.
 """
 
 from __future__ import annotations
@@ -43,7 +46,6 @@ class Rival:
         self.share_ppm = 0
         self.is_behind = False
         self.is_proven = False
-        """Whether it has results, and no rival is known to be better."""
         self.lacks_credits = False
         """Whether it competes for credits, and not for full cores."""
         self.jobs = 0
@@ -56,11 +58,7 @@ class Rival:
 
 
 class CpuContest:
-    """The rivals for one prize.
-
-    Attributes:
-        rivals: those that have had a job lately, by name.
-    """
+    """The rivals for one prize. `rivals` has those that have had a job lately, by name."""
 
     def __init__(
         self, prize: Prize, weights: BatchWeights, credits: CreditScarcity, demand: CoreDemand
@@ -175,7 +173,8 @@ class CpuContest:
     def _may_use_income(self, rival: Rival) -> bool:
         """Returns whether an unproven rival has a share of the income that the rivals leave.
 
-        It must not use up the savings before the first verdicts, unless outsiders would.
+        One that is behind, or whose account is drained, has none, so that it cannot use up the
+        account's savings before the first verdicts. That is pointless if outsiders would use them.
         """
         if self._demand.had_outsider:
             return True

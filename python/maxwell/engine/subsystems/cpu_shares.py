@@ -59,6 +59,7 @@ class _Job:
             rival.allowance.spend(spent_uj - prepaid_uj)
 
     def prepay(self, energy_uj: int) -> None:
+        """Takes the expected cost from the allowances at the start; a negative one refunds it."""
         self.prepaid_uj += energy_uj
         for rival in self.rivals:
             rival.allowance.spend(energy_uj)
@@ -116,11 +117,11 @@ class CpuShares(Subsystem):
     # Jobs.
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
-        """Counts a job that starts."""
+        """Adds no fields. The hook only serves to enter a starting job into its contests."""
         if entry.pid in self._jobs:
             return {}
         if not (names := self._rival_names(entry)):
-            # Only the node that holds a batch sees it end, so this may be a namesake.
+            # Drop the rivals of any earlier batch of this name, whose end only its holder saw.
             self._batches.pop(entry.config.batch_name, None)
             return {}
         rivals = [self._join(prize, name, entry) for prize, name in names.items()]
@@ -138,7 +139,7 @@ class CpuShares(Subsystem):
         job.count(slot)
         job.prepay(-job.prepaid_uj)
         self._slowed.pop(entry.pid, None)
-        set_pace(self._engine, entry, None)  # Another job will get its bidder.
+        set_pace(self._engine, entry, None)  # A later job will reuse its bidder ID.
         for rival in job.rivals:
             rival.jobs -= 1
             rival.wanted_ns = self._engine.clock.elapsed_ns
@@ -159,7 +160,6 @@ class CpuShares(Subsystem):
         return names
 
     def _join(self, prize: Prize, name: str, entry: ProcessEntry) -> Rival:
-        """Adds a job to the named rival for a prize, and returns that rival."""
         if prize not in self._contests:
             self._contests[prize] = CpuContest(prize, self._weights, self._credits, self._demand)
         rivals = self._contests[prize].rivals

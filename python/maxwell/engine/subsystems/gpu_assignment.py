@@ -42,8 +42,8 @@ NODE_INVENTORY_S: Final = 5.0
 class GpuAssignment(Subsystem):
     """Queues jobs for cards, and keeps each card locked and watched until its job exits.
 
-    Attributes:
-        monitor: the engine's only view of the driver.
+    `acquire` moves a job from `_queue` to `_holders`, or to `_parked` while too few cards work.
+    `forget` removes it from all three. `monitor` is the engine's only view of the NVIDIA driver.
     """
 
     def __init__(self, engine: EngineContext, *, is_run: bool) -> None:

@@ -57,6 +57,9 @@ UNKNOWN_PID_READINGS: Final = 5
 class CardUsage:
     """A card's energy above idle since the reading `start`.
 
+    In a gap, `extrapolate` assumes the last power for 30 s, and then full power unless the card is
+    lost. A card `is_shared` once it has had a process that does not descend from the supervisor.
+
     Attributes:
         energy_uj: the measured energy, plus an estimate during a gap. It never decreases, so after
             too high an estimate it stands still until the readings have caught up.
@@ -157,7 +160,7 @@ class CardUsage:
             ancestor = parent_pid(pid)
             while ancestor and ancestor != supervisor_pid:
                 ancestor = parent_pid(ancestor)
-            if ancestor is None:
+            if ancestor is None:  # `/proc` lacks it. An ancestor of 0 is the root of all processes.
                 self._unknown_pids[pid] = before.get(pid, 0) + 1
             elif ancestor == supervisor_pid:
                 self._own_pids.add(pid)
@@ -208,12 +211,10 @@ class GpuBilling(Subsystem):
 
     @property
     def pids(self) -> list[int]:
-        """The jobs that are being billed."""
         return list(self._jobs)
 
     @property
     def limit_mw(self) -> int:
-        """The sum of the power limits of the cards that are being billed."""
         return sum(job.charges.limit_mw for job in self._jobs.values())
 
     def open(self, entry: ProcessEntry) -> None:
@@ -336,7 +337,7 @@ class GpuBilling(Subsystem):
             self._engine.send(entry, {"op": "withdraw", "pid": entry.pid, "credits": credits})
 
     def confirm(self, event: Withdrawn) -> bool:
-        """Records a cell's debit; returns False if it is for something else, as `Withdrawals`."""
+        """Records a debit that a cell has confirmed; returns False if it was not for GPUs."""
         job = self._jobs.get(event.pid)
         if job is None or not job.debits or job.debits[0] != event.requested:
             return False

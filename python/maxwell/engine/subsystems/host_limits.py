@@ -45,7 +45,11 @@ TASKS_RESERVED_MAX: Final = 256
 
 
 class HostLimits(Subsystem):
-    """Tracks what jobs hold of the host's limits, and repeats the starts that Linux refused."""
+    """Tracks what jobs hold of the host's limits, and repeats the starts that Linux refused.
+
+    The host's counts lack the jobs that are still starting, so `shortage` adds estimates for them.
+    `defer` queues a refused start in `_refused`, and `on_epoch` retries one at a time.
+    """
 
     def __init__(self, engine: EngineContext) -> None:
         self._engine = engine
@@ -87,7 +91,6 @@ class HostLimits(Subsystem):
         return descriptor_shortage(held + needed)
 
     def add(self, entry: ProcessEntry, cell: Cell) -> None:
-        """Counts a job that is sent to `cell`."""
         self._release_cell(entry)
         self._cell_of[entry.pid] = cell
         self._cell_descriptors[cell.number] += cell_descriptors(entry)
@@ -114,7 +117,6 @@ class HostLimits(Subsystem):
         return True
 
     def is_deferred(self, entry: ProcessEntry) -> bool:
-        """Returns whether a placed job is waiting for another attempt to start."""
         return entry.pid in self._refused
 
     def on_epoch(self) -> None:
@@ -138,7 +140,6 @@ class HostLimits(Subsystem):
         retry()
 
     def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
-        """Releases what an exited or moving job held."""
         del slot, ending, t_ns
         self._release_cell(entry)
         self._end_startup(entry)

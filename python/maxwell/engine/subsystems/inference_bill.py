@@ -69,11 +69,7 @@ class _UnknownDeliveries(msgspec.Struct, kw_only=True):
 
 
 class InferenceBill:
-    """Meters, charges and logs inference calls.
-
-    Attributes:
-        charged_uj: the prover energy attributed to processes.
-    """
+    """Meters, charges and logs inference calls. `charged_uj` is the energy billed for all."""
 
     def __init__(self, engine: EngineContext, energy: EnergyModel) -> None:
         self._engine = engine
@@ -121,10 +117,7 @@ class InferenceBill:
         return min(fee, event.credits)
 
     def reject_unknown_order(self, entry: ProcessEntry, event: InferenceRequested) -> int:
-        """Records a result for an inference order that the process was not assigned.
-
-        Returns the fee to charge.
-        """
+        """Records a result for an order that the process does not hold, and returns the fee."""
         fee = self.fee(event)
         entry.inference.claims_refused += 1
         entry.bill.host_premium_credits += fee
@@ -180,7 +173,10 @@ class InferenceBill:
         )
 
     def charge(self, call: InferenceCall, errno: int, reason: str) -> int:
-        """Bills and logs an inference call that has ended; returns the credits charged."""
+        """Bills and logs an inference call that has ended; returns the credits charged.
+
+        The prepayment caps the charge. One credit per µJ is burned, and the rest is a premium.
+        """
         entry, event = call.entry, call.event
         energy_uj = call.run_uj + call.proof_uj
         charge = -(-energy_uj * max(1_000_000, event.price_ppm) // 1_000_000)

@@ -9,6 +9,9 @@ A guest prepays each of three calls, and gets back what the call has not used:
   for sums that the guest has computed itself.
 
 A *tier* is a method of verification. Each stage is one job of the prover, a subprocess.
+
+`on_event` puts a call in `_pending` and submits its first stage. `poll` passes each result to
+`_advance`, which submits the next stage, or bills the call and queues its answer in `_responses`.
 """
 
 from __future__ import annotations
@@ -78,7 +81,7 @@ _ERRNOS: Final = {
     "MX1713": _ETIMEDOUT,
     "MX1714": _EALREADY,
 }
-"""Maps error codes to the guest's errno. All other errors become EIO."""
+"""Maps error codes to the guest's errno, in WASI's numbering. All other errors become EIO."""
 _INVALID_PROOF_CODES: Final = ("MX1706", "MX1712")
 """Errors that forfeit a stake. After a failure of the prover, the command may deliver again."""
 
@@ -183,12 +186,10 @@ class InferenceSubsystem(Subsystem):
 
     @property
     def charged_uj(self) -> int:
-        """The prover energy attributed to processes."""
         return self._bill.charged_uj
 
     @property
     def poll_fd(self) -> int | None:
-        """The descriptor that becomes readable when the prover has a result."""
         return self.prover.fileno()
 
     def transformer_directory(self, name: str) -> Path | None:
@@ -297,7 +298,7 @@ class InferenceSubsystem(Subsystem):
         if event.number >= 0 and (issued is None or issued.number != event.number):
             self._respond(entry, event, errno=_ENOENT)
             return
-        if event.number < 0:
+        if event.number < 0:  # The inference is for the guest itself, and not for an order.
             issued = None
         model = self._by_digest[event.model]
         self._infer_count += 1
@@ -401,7 +402,6 @@ class InferenceSubsystem(Subsystem):
     # Prover results.
 
     def poll(self) -> None:
-        """Settles completed prover jobs and sends the responses."""
         if self._virtual:
             self._drain()
         for key, result in self.prover.take_results():

@@ -1,7 +1,8 @@
 """Owns the listeners of sandboxed jobs; see `maxwell.runtimes.command.job_listeners`.
 
-An exec socket costs the engine no descriptor. Published ports stay bound here until the job exits,
-so they survive a repeated start and a suspension.
+A job's *host process* runs outside its sandbox. It binds the *exec socket*, on which clients run
+commands inside, so the engine only names that. Published ports are bound here and passed to it.
+They stay bound until the job exits, so they survive a repeated start and a suspension.
 """
 
 from __future__ import annotations
@@ -60,7 +61,6 @@ class JobListeners(Subsystem):
 
     @property
     def poll_fd(self) -> int:
-        """Readable when a job's host process asks for its ports."""
         return self._epoll.fileno()
 
     def open(self, entry: ProcessEntry) -> None:

@@ -1,4 +1,4 @@
-"""Reserves credits for guests' outbound HTTP requests, sends them and bills them."""
+"""Bills Wasm guests' outbound HTTP requests, which a *broker* sends in the background."""
 
 from __future__ import annotations
 

@@ -61,7 +61,7 @@ def rent_reserve(engine: EngineContext, entry: ProcessEntry, memory_bytes: int) 
 def memory_reserve(economy: Economy, entry: ProcessEntry) -> int:
     """Returns the credits that a module which may wait for income does not spend on CPU time.
 
-    It would spend all that it gets, and then be refused memory or die of the erasure tax.
+    Without them, it would spend all its income, and be refused memory or die of the erasure tax.
     """
     config, funds = entry.config, entry.funds
     if (sizes := funds.working_balance) is None or not sizes.memory_credits:
@@ -80,7 +80,8 @@ def memory_reserve(economy: Economy, entry: ProcessEntry) -> int:
 class PauseReserves(Subsystem):
     """Tells cells how many credits each pausable job must keep for rent while it is paused.
 
-    The amount is sent at startup and whenever it changes.
+    The amount is sent at startup, and `update` sends any change for the jobs in `_entries`. A VM
+    (`suspendable`) is left out, because its `Suspension` sends the same message.
     """
 
     event_types = (Started,)
@@ -105,7 +106,7 @@ class PauseReserves(Subsystem):
         return {"pause_reserve": credits}
 
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
-        """Under a power cap, protects a job before it can spend its first balance."""
+        """Under a power cap, lets a job owe rent from its start, so no late top-up kills it."""
         del event
         economy = self._engine.economy
         if self._engine.clock.is_virtual or not economy.has_chosen_cap:

@@ -1,4 +1,9 @@
-"""Scores and logs predictions, and pays their rewards."""
+"""Scores and logs predictions, and pays their rewards.
+
+A *question* is a reward for predictions, which pays `kappa` credits per bit. For a `Stream`, a job
+predicts a secret text, which is scored in *blocks*. For a `Predicate`, it reports *claims* that a
+number passes a test. Wrong predictions cost it part of a deposit, its *stake*.
+"""
 
 from __future__ import annotations
 
@@ -93,10 +98,7 @@ class PredictionSubsystem(Subsystem):
             )
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
-        """Returns the prediction settings for a new process.
-
-        These are the deposit for each reported result and the data streams that it may predict.
-        """
+        """Returns a new process's stake for each reported result, and the streams to predict."""
         return {
             "report_stake": self._questions.report_stake_credits(entry.pid),
             "questions": [
@@ -117,7 +119,6 @@ class PredictionSubsystem(Subsystem):
         }
 
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
-        """Handles a process's reported results and its scored or rejected predictions."""
         now_ns = self._engine.clock.elapsed_ns
         match event:
             case ResultReported():

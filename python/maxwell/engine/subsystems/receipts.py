@@ -2,6 +2,9 @@
 
 This module connects the engine to `maxwell.market.receipts`. Values come from the ledger statement
 and the usage counters, never from the report.
+
+`ReceiptSubsystem` forwards the engine's hooks to an `Accounting`, which for a run is `RunReceipts`.
+That adds each receipt to its process's *chain*, and *seals* (signs) the new receipts together.
 """
 
 from __future__ import annotations
@@ -135,11 +138,7 @@ class RunReceipts(Accounting):
         return self._file.warning()
 
     def write_summary(self, report: bytes) -> str | None:
-        """Writes the signed run summary, which includes hashes of the report and event log.
-
-        Returns:
-            A warning if the file cannot be written, otherwise None.
-        """
+        """Signs a summary with the report's and event log's hashes; returns any warning."""
         if self._writer is None or self._totals is None:
             return None
         summary = self._writer.summary(

@@ -40,7 +40,6 @@ class StatsSampler(Subsystem):
         power_mw: the mean power over the last epoch.
         cpu_power_mw: the same without GPUs.
         metered_uj: the node's energy at the last settlement.
-        has_published: whether a sample has been published.
         setup: the energy used during startup.
         setup_ns: the duration of startup.
     """

@@ -37,18 +37,14 @@ class _StdinStream:
         """The write end of a command's stdin pipe."""
         self.chunks: deque[bytes] = deque()
         self.buffered_bytes = 0
-        self.read_pending = False
+        self.read_pending = False  # Whether the guest has asked for a chunk and awaits it.
         self.at_eof = False
         self.blocked_writes: list[int] = []
         """IDs of the write requests to acknowledge once the buffer drains."""
 
 
 class StdinSubsystem(Subsystem):
-    """Buffers client input and forwards it to processes.
-
-    Args:
-        directory: a private directory for the guests' sockets.
-    """
+    """Buffers client input and forwards it. The guests' sockets are in the private `directory`."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory

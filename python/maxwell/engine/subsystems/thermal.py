@@ -95,7 +95,6 @@ class NodeHeat:
         read: Callable[[], float] | None = None,
     ) -> None:
         self.simulated = config.simulated
-        """Whether the temperature is simulated."""
         self._log_only = config.log_only
         self._base_ppm = base_ppm
         self._source = TemperatureSource(config, read, idle_mw=idle_mw, full_mw=full_mw)
@@ -146,7 +145,7 @@ class NodeHeat:
 
     @property
     def blind(self) -> bool:
-        """Whether the sensor has failed. A CPU may hold its own reading constant by throttling."""
+        """Whether the sensor has failed. A CPU's own may only seem stuck, as the CPU throttles."""
         failure = self._health.failure
         return bool(failure) and not (failure == STUCK and self._source.has_cpu_driver)
 

@@ -1,7 +1,8 @@
 """Carries out `maxwell pause` and `maxwell resume`.
 
-A request sets `Job.paused_by`, which placement, `PauseReserves` and the VM driver
-obey. This module waits for the effect, and undoes a pause that fails.
+A request sets `Job.paused_by`, which placement, `PauseReserves` and the VM driver obey. `poll` then
+repeats `_step` until the effect shows. Until then a new pause is *tentative*, and a failure undoes
+it. A request's role is the node's `owner`, or the `holder` of the job's grant.
 """
 
 from __future__ import annotations

@@ -163,7 +163,7 @@ class GuestInference:
         if not self.proof_rewards(entry):
             raise ApiError("no_reward", "the command has no proof reward")
         bytes_max, energy_uj = terms.deliver_bytes_max, terms.deliver_uj
-        if self.has_reply_order(entry) or not terms.orders:
+        if self.has_reply_order(entry) or not terms.orders:  # `orders` has only ONNX rewards.
             if not request.proof:
                 raise ApiError("invalid_request", "`proof` is required for a reply")
             data, bytes_max = request.proof, REPLY_PROOF_BYTES_MAX

@@ -59,11 +59,7 @@ ROUTES: Final = {
 
 
 def find_route(method: str, path: str) -> Route:
-    """Returns the endpoint for a request line.
-
-    Raises:
-        ApiError: there is no such endpoint.
-    """
+    """Returns the endpoint for a request line, or raises `ApiError` if there is none."""
     route = ROUTES.get(path)
     if route is None:
         raise ApiError("not_found", f"unknown path {path!r:.100}; use one of {', '.join(ROUTES)}")
@@ -82,7 +78,7 @@ class Router:
         self._engine = engine
 
     def start(self, entry: ProcessEntry, request: Request) -> Operation:
-        """Runs a request on behalf of a command."""
+        """Returns a request's *operation*: a generator that yields until it has the response."""
         while not entry.is_scheduled:  # Its worker would discard messages about it.
             yield
         if isinstance(request, messages.GetStatus):

@@ -66,11 +66,9 @@ class HttpConnection:
 
     @property
     def buffered_bytes(self) -> int:
-        """The size of the unfinished request body."""
         return len(self._body)
 
     def receive(self) -> None:
-        """Reads the available input."""
         in_head = self._parser.their_state is h11.IDLE
         try:
             data = self.stream.recv(HEAD_BYTES_MAX + 1 if in_head else READ_BYTES)
@@ -148,6 +146,9 @@ class GuestServer:
     Requests have no timeout, because the auction may pause a client at any point. A full server
     instead closes the oldest connection of the command that has the most.
 
+    A connection serves one request: it is `reading`, then `waiting`, then `writing`. While it
+    waits, it is out of the epoll set, and `resume` advances its *operation*, a generator.
+
     Attributes:
         identity: maps Linux processes to commands.
     """
@@ -193,7 +194,6 @@ class GuestServer:
         return True
 
     def on_ready(self, descriptor: int) -> None:
-        """Reads or writes a connection that epoll reported as ready."""
         exchange = self._exchanges.get(descriptor)
         if exchange is None:
             return  # It was closed earlier in this batch of events.
