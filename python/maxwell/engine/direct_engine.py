@@ -50,7 +50,6 @@ class DirectEngine(Engine):
     Args:
         stack: receives the cleanup callbacks.
         fleet: the result of `single_command`.
-        journal: receives events and warnings.
         command: the command's supervisor and environment.
         is_cancelled: returns whether the caller has cancelled, to end a wait for GPUs.
 

@@ -59,9 +59,11 @@ class Engine(ABC):
 
     A subclass only assembles the components below, then calls `_register`.
 
+    A process enters by `add`, is funded and started by the subclass, and is settled in `end_epoch`.
+    `end` fixes its exit status and refunds its balance, and `forget` later discards it.
+
     Args:
         fleet: the node configuration and the initial processes.
-        journal: receives events, warnings and process output.
         is_run: whether the set of processes is fixed, unlike the daemon's.
 
     Attributes:
@@ -242,7 +244,6 @@ class Engine(ABC):
         self.journal.warn(self.clock.elapsed_ns, text)
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
-        """Returns the fields that subsystems add to the message that starts a process."""
         fields: Message = {}
         for subsystem in self._overriding["spawn_fields"]:
             fields |= subsystem.spawn_fields(entry)
@@ -282,7 +283,6 @@ class Engine(ABC):
             self.send(entry, {"op": "fund", "pid": entry.pid, "credits": credits})
 
     def send(self, entry: ProcessEntry, message: Message) -> None:
-        """Sends a control message to the worker (cell) that schedules a process."""
         if entry.cell is not None:
             self.scheduler.send(entry.cell, message)
             self.processes.wake(entry)
@@ -311,7 +311,6 @@ class Engine(ABC):
         self.poll_subsystems()
 
     def poll_subsystems(self) -> None:
-        """Polls every subsystem for completed work."""
         for subsystem in self._overriding["poll"]:
             subsystem.poll()
 
@@ -320,7 +319,6 @@ class Engine(ABC):
         """Handles the worker status reports received during the last `Scheduler.wait`."""
 
     def dispatch(self, entry: ProcessEntry, event: CellEvent) -> None:
-        """Dispatches a process event to the subsystems that subscribe to its type."""
         for subsystem in self._subscribers[type(event)]:
             subsystem.on_event(entry, event)
 
@@ -348,7 +346,7 @@ class Engine(ABC):
         self._settle_awake()
 
     def _needs_early_settlement(self) -> bool:
-        """Returns whether to settle in an epoch between the regular settlements of each second."""
+        """A small node settles in every epoch unless all jobs idle; a large one only if it must."""
         processes = self.processes
         if len(processes.known if self._is_run else processes.current) > LARGE_FLEET_SIZE:
             return self._is_top_up_urgent()
@@ -394,7 +392,11 @@ class Engine(ABC):
     # Process exit and shutdown.
 
     def end(self, entry: ProcessEntry, status: ExitStatus, t_ns: int) -> None:
-        """Records a process's exit. The process must not be running on a worker."""
+        """Records a process's exit. The process must not be running on a worker.
+
+        Once subsystems have billed what is pending, a spending limit, the driver and the rules for
+        judges may each replace `status`, in that order.
+        """
         if entry.exit_status is not None:
             return
         if not entry.placed:
@@ -433,11 +435,7 @@ class Engine(ABC):
 
 
 def check_memory(process: JobRequest, admitted: PreparedWorkload) -> None:
-    """Checks that a process's memory limit covers its module's initial memory.
-
-    Raises:
-        GuestError: MX1203 if the limit is too low.
-    """
+    """Raises MX1203 unless a process's memory limit covers its module's initial memory."""
     need = admitted.info.memory_bytes_min
     if need > process.memory_max_bytes:
         raise GuestError(

@@ -1,4 +1,8 @@
-"""Builds client-facing status and explanations for active and exited processes."""
+"""Builds client-facing status and explanations for active and exited processes.
+
+`process_status` turns a `ProcessEntry` into the API's `Process`, and `exited_process` into what a
+daemon keeps after the exit. `explain_process` writes the text of `maxwell why` from either.
+"""
 
 from __future__ import annotations
 
@@ -79,7 +83,7 @@ class ExitedProcess(msgspec.Struct, frozen=True):
 
 
 def command_line(config: ProcessConfig, bytes_max: int) -> tuple[str, str]:
-    """Returns the `what` and `quoted` of a status."""
+    """Returns a job's command line for its status: plain (`what`), and `quoted` for a shell."""
     if config.is_key:
         return KEY_COMMAND, KEY_COMMAND
     if config.sandbox and LABEL in config.sandbox.labels and config.command[1:] == ("idle",):
@@ -195,7 +199,7 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
 
 
 def _with_command_facts(status: Process, entry: ProcessEntry) -> Process:
-    """Adds what a batch needs to know to decide whether a job's command had a fair chance."""
+    """Tells a batch if the command used up its budget itself, or met a *setback* from outside."""
     command = entry.job.judged_exit or entry.judge.unjudged_exit or entry.exit_status
     if command is None:
         return status
@@ -227,7 +231,6 @@ def _sandbox_status(entry: ProcessEntry, sandbox: SandboxConfig) -> Sandbox:
 
 
 def exited_process(entry: ProcessEntry) -> ExitedProcess:
-    """Builds the record to retain for an exited process."""
     status, record, earlier = process_status(entry), process_record(entry), entry.job.earlier_usage
     return ExitedProcess(
         status, record, _history(entry), entry.job.bid_reasons, earlier=earlier, kept=entry.job.kept
@@ -237,10 +240,7 @@ def exited_process(entry: ProcessEntry) -> ExitedProcess:
 def explain_process(
     process: ExitedProcess | ProcessEntry, before: ExitedProcess | None = None
 ) -> str:
-    """Explains why a process exited, or describes its current state.
-
-    `before` is the previous attempt, if the process was restarted.
-    """
+    """Explains a process's exit or present state. `before` is its previous attempt, if any."""
     from rich.console import Console
 
     from maxwell.views.exit_explanation import explain_record
@@ -305,6 +305,7 @@ def _previous_attempt_text(before: ExitedProcess, entry: ProcessEntry) -> str:
 
 
 def _active_text(entry: ProcessEntry) -> str:
+    """Describes a process's usage, and then the first thing that stops or threatens it."""
     from maxwell.views.explain_linux_process import describe_model_calls, gpu_lines
     from maxwell.views.limit_advice import fund_command
     from maxwell.views.number_format import joules, price, seconds

@@ -93,7 +93,6 @@ class Placement(Subsystem):
         self._pending.rescan()
 
     def on_epoch(self) -> None:
-        """Applies pending kill requests and starts the processes that are due."""
         self.apply_kills()
         self._place_waiting()
         self._report_shortages()
@@ -181,7 +180,11 @@ class Placement(Subsystem):
         self._kills = deferred
 
     def place(self, entry: ProcessEntry) -> None:
-        """Starts a process on its least loaded cell, if the host has room and it can be funded."""
+        """Starts a process on its least loaded cell, if the host has room and it can be funded.
+
+        Otherwise it stays pending, or ends if no wait can help. Before any funds are taken, it must
+        be unpaused, the database must accept starts, and its driver must have its files.
+        """
         if not entry.capabilities.needs_cell:
             self._start_without_cell(entry)
             return
@@ -322,7 +325,7 @@ class Placement(Subsystem):
         return self._cells.loads[cell.number], self._placed[cell.number]
 
     def send(self, entry: ProcessEntry, credits: int, cell: Cell) -> None:
-        """Spawns a process on `cell` with a balance of `credits`."""
+        """Has the driver start a process, and then hands it to `cell` with `credits` to spend."""
         config, node = entry.config, self._engine.config
         self._uncount(entry)
         entry.cell, self._cell_of[entry.pid] = cell.number, cell
@@ -391,7 +394,6 @@ class Placement(Subsystem):
         return cell.is_open and cell.last_report is not None and cell.last_report.runnable > 1
 
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
-        """Handles a cell's report that a process started or was released for migration."""
         match event:
             case Started():
                 self._processes.begin(entry)

@@ -1,6 +1,8 @@
 """Schedules a standalone command: Linux runs it on all cores, up to the CPU time it can afford.
 
-The command is never placed on a cell, which would confine it to one core.
+The command is never placed on a cell, which would confine it to one core. Instead, the driver
+passes each sample of its supervisor to `charge`, and sends back the CPU limits of `ceilings_ns`.
+An *overrun* is energy that a command may use beyond its balance; it is recorded as uncollected.
 """
 
 from __future__ import annotations
@@ -99,7 +101,6 @@ class DirectScheduler:
 
     @property
     def power_mw(self) -> int:
-        """The power at which CPU time is charged."""
         return self._tariff.power_mw
 
     @property
@@ -119,9 +120,7 @@ class DirectScheduler:
         return not self.slot.purse and not (self.entry.calls and self.entry.calls.gateway.in_flight)
 
     def owes_rent(self) -> bool:
-        """Returns whether a power-capped command's income cannot cover its rent.
-
-        Rent is the per-second charge for the process and its memory.
+        """Returns whether a power-capped command has missed more than a second of rent.
 
         A brief shortfall between samples is forgiven once the balance recovers.
         """

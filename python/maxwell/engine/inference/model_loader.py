@@ -56,9 +56,7 @@ def load_models(
 ) -> Mapping[str, RunModel]:
     """Loads a fleet's models into the run's model store and returns them by name.
 
-    Args:
-        base_dir: Base directory for relative paths.
-        bytes_max: The prover's memory limit.
+    `bytes_max` is the prover's memory limit. Whatever the models leave of it is for one job.
 
     Raises:
         ProofError: Any error from `load_onnx`, or MX1707 if a digest is not in the local store.

@@ -85,7 +85,7 @@ class IssuedOrder(msgspec.Struct, kw_only=True):
     input: bytes
     """Input tensor as little-endian int16, or the result of `ReplyRequest.encode`."""
     place: int
-    """Index of the order within its reward."""
+    """Index of the order in its reward, which goes through its inputs once in each *round*."""
     price_credits: int
     order: Order
     reply: ReplyTerms | None = None
@@ -100,7 +100,6 @@ class Payment(msgspec.Struct, frozen=True, kw_only=True):
 
     claim: Claim
     credits: int
-    """The order's price."""
 
 
 class _Reward(msgspec.Struct, frozen=True, kw_only=True):
@@ -123,10 +122,12 @@ class _Reward(msgspec.Struct, frozen=True, kw_only=True):
 class OrderBook:
     """Tracks a fleet's inference requests (orders), their assignments and their payments.
 
+    `issue` assigns an order and reserves its price. `pay` pays that price and sets the order's
+    `nullifier`, which marks it as paid. `release` ends the assignment, and requeues it if unpaid.
+
     Args:
         rewards: The fleet's rewards. Those that do not pay for inferences are ignored.
         ledger: Ledger that holds the sponsors' escrows.
-        base_dir: Base directory for input paths.
         cluster_id, node_key: The 32-byte values that claims must contain.
         entropy: Returns 32 bytes for a purpose label. They are unpredictable, except in
             deterministic mode.
@@ -292,7 +293,6 @@ class OrderBook:
         return Payment(claim=claim, credits=paid)
 
     def release(self, pid: int, reason: str = "the process exited") -> None:
-        """Unassigns the process's inference request, and requeues the request if unpaid."""
         issued = self._assigned.pop(pid, None)
         if issued is None:
             return

@@ -44,8 +44,7 @@ class Prover:
     """Runs jobs in a subprocess. `fileno` becomes readable when `take_results` has results.
 
     Args:
-        directory: Model store directory.
-        digests: Digests of the models to load.
+        directory, digests: The model store, and the models to load from it.
         memory_bytes: Memory limit of the subprocess. Exceeding it does not affect the node.
     """
 
@@ -60,7 +59,7 @@ class Prover:
         self._arguments = [str(memory_bytes), str(directory), *digests]
         self._environ = dict(environ)
         self._priority_jobs: deque[tuple[JobKey, Job]] = deque()
-        self._lanes: dict[str, deque[tuple[JobKey, Job]]] = {}  # None of them is empty.
+        self._lanes: dict[str, deque[tuple[JobKey, Job]]] = {}  # An empty lane is removed.
         self._done: deque[tuple[JobKey, JobResult]] = deque()
         self._running: JobKey | None = None
         self._changed = threading.Condition()
@@ -74,7 +73,6 @@ class Prover:
         self._thread.start()
 
     def fileno(self) -> int:
-        """Returns a file descriptor that becomes readable when results are available."""
         return self._wake_read
 
     def submit(self, key: JobKey, job: Job, *, lane: str, first: bool = False) -> None:
@@ -141,7 +139,6 @@ class Prover:
             return 0 if self._process.returncode is not None else self._clock.read()
 
     def send_signal(self, number: int) -> None:
-        """Sends a signal to the prover process if it is running."""
         if self._process.returncode is None:
             os.kill(self._process.pid, number)
 

@@ -4,6 +4,10 @@ Each node has one prover, which runs models and creates and verifies proofs outs
 time slices. Because the prover is a separate process, its CPU time measures the cost directly, and
 a crash does not affect the node. A memory limit protects the host. The process exits when its
 socket closes.
+
+`Worker._execute` branches on a job's kind. It runs a model on the input `x` to get the output `y`,
+proves such a run (`prove`), checks a guest's own matrix products (`audit`), or verifies a claim
+(`check`) or a language model's reply (`verify_reply`). A *header* is a commitment to the weights.
 """
 
 from __future__ import annotations
@@ -65,10 +69,7 @@ class _LoadedModel:
         return semantics.check_input(self.network.proof_model, x)
 
     def sums(self, data: bytes, batch: int) -> list[NDArray[np.int64]]:
-        """Splits the sums (accumulators) that a process submitted into one tensor per layer.
-
-        Only layers with weights are included.
-        """
+        """Splits a guest's sums (accumulators) into one tensor for each layer that has weights."""
         model = self.network.proof_model
         weighted = zip(model.shapes()[1:], model.weights, strict=True)
         shapes = [(batch, *shape) for shape, weights in weighted if weights is not None]
@@ -230,7 +231,6 @@ def _check(job: Job, loaded: _LoadedModel) -> None:
 
 
 def main(arguments: list[str]) -> int:
-    """Serves jobs on the inherited socket and returns the exit code."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     descriptor, memory_bytes, store_dir, *digests = arguments
     # Limit writable memory, not address space: numpy and the prover map more than they use.

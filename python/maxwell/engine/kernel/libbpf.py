@@ -118,7 +118,6 @@ class BpfObject:
         return _call(f"access the BPF map {name}", "bpf_map__fd", self._map(name))
 
     def value_bytes(self, name: str) -> int:
-        """Returns the size of a map's values."""
         return _call(f"inspect the BPF map {name}", "bpf_map__value_size", self._map(name))
 
     def lookup(self, name: str, key: bytes) -> bytes:

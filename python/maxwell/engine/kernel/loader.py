@@ -3,6 +3,9 @@
 The program searches for a task's slot from the root cgroup down, so nesting cannot hide a task.
 A *slot* is the index of a job or a cell in the BPF maps, and a *bidder* is that of an account.
 `bpf/maps.h` declares the maps that are named here.
+
+A command passes through `register`, `release` when it is killed, and `free` once its cell has
+dropped it. The cells bid too, for their Wasm guests, and have the first slots.
 """
 
 from __future__ import annotations
@@ -109,7 +112,6 @@ class BpfScheduler:
             cpus: the CPU of each cell. Jobs run only on these.
             seed: the 16-byte seed of the auction's draws.
             temperature_log2: the exponent `m` of the temperature `2**-m`.
-            slice_ns: CPU time per win.
             trace_capacity: the number of decisions to record, for tests and benchmarks.
 
         Raises:

@@ -37,7 +37,6 @@ class Host(NamedTuple):
 
     @classmethod
     def current(cls, paths: HostPaths | None = None) -> Self:
-        """Describes this machine and process."""
         return cls(
             paths=paths or HostPaths(),
             cpus=len(os.sched_getaffinity(0)),
@@ -52,11 +51,7 @@ class Host(NamedTuple):
 
 
 def require_support(host: Host, cells: int) -> None:
-    """Checks that `host` can run the kernel scheduler on `cells` CPUs.
-
-    Raises:
-        NodeError: MX2200 to MX2207 for the first unmet requirement.
-    """
+    """Raises MX2200 to MX2207 for the first requirement that `host` fails for `cells` CPUs."""
     deadline = SYSTEM_CLOCK.monotonic_s() + DETACH_TIMEOUT_S
     while host.sched_ext_state == "disabling" and SYSTEM_CLOCK.monotonic_s() < deadline:
         SYSTEM_CLOCK.sleep(0.02)

@@ -36,7 +36,6 @@ class FleetRunner:
     """Runs one fleet to completion.
 
     Args:
-        journal: receives events, warnings and process output.
         resolvers: custom resolvers by reward name.
         streams: standard streams for a single-process run; None provides no input.
 
@@ -73,7 +72,7 @@ class FleetRunner:
             self._streams.close_stdin()
 
     def skip_last_replies(self) -> bool:
-        """Stops waiting for the model calls of a run that is over; returns whether it was."""
+        """Stops waiting for a finished run's model calls; returns whether that ends a wait."""
         calls = self._engine and self._engine.model_calls
         return self._stop is not None and calls is not None and calls.last_replies.skip()
 

@@ -114,9 +114,7 @@ def price_fleet(
     """Returns the fleet with every reward priced in credits, running trials as needed.
 
     Args:
-        model: converts usage to energy.
         directory: an empty directory for copies of writable directories.
-        resolvers: custom resolvers by reward name.
         on_trial: called before each trial.
 
     Raises:
@@ -159,7 +157,6 @@ def price_fleet(
 
 
 def _select_worker(fleet: FleetConfig, reward: RewardConfig) -> ProcessConfig:
-    """Selects the process to run in a reward's trial."""
     is_command = False
     for process in fleet.processes:
         if reward.name in process.rewards and reward.trial in ("", process.name):
@@ -204,7 +201,6 @@ def _run_trial(
     *,
     work_uj_max: int,
 ) -> TrialResult:
-    """Runs the process `worker` alone and returns its resource usage and result count."""
     try:
         dirs = _copy_writable_dirs(worker, directory)
         record = run(
@@ -232,7 +228,11 @@ def _run_trial(
 
 
 class _StopCondition:
-    """Stop condition that ends a trial once the cost per result can be estimated."""
+    """Ends a trial once the cost per result can be estimated.
+
+    That takes a full sample, and either the reward's expected `results` or a steady cost. A search
+    has no steady cost, so it runs until it has used `work_uj_max`, as any trial may at most.
+    """
 
     def __init__(self, reward: RewardConfig, work_uj_max: int) -> None:
         self._work_uj_max = work_uj_max

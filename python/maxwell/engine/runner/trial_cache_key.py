@@ -99,6 +99,7 @@ class TrialInputs:
 
 
 def _argument_files(worker: JobRequest) -> dict[Path, None]:
+    """Returns the host files that arguments such as `--in=/data/x` name, as an ordered set."""
     found: dict[Path, None] = {}
     for argument in worker.args:
         guest = PurePosixPath("/", argument.rpartition("=")[2])
@@ -116,7 +117,6 @@ def _argument_files(worker: JobRequest) -> dict[Path, None]:
 
 
 def _fingerprint(files: Iterable[Path]) -> str:
-    """Returns a fingerprint of the files' paths, sizes and mtimes."""
     return _digest(map(_file_signature, files))
 
 
