@@ -126,11 +126,7 @@ class DatagramLink:
         return RECORD.pack(self._public_key, packed, port)
 
     def _handle_records(self, sender: int, data: bytes, wants_reply: int) -> None:
-        """Stores received peer keys and addresses.
-
-        If the sender asks, replies with the keys and addresses of this node and of randomly chosen
-        peers.
-        """
+        """Stores peers' keys and addresses. If asked, replies with its own and some others."""
         nodes = self.directory.add_records(data[HEADER_BYTES:])
         if nodes is None:
             self.node.counters.malformed += 1

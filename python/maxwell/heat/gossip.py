@@ -98,6 +98,10 @@ _birth = attrgetter("birth_ms")
 class GossipView:
     """Stores the latest thermal reports of a subset of peers and builds gossip messages.
 
+    A report replaces one with a lower (boot, seq). An overfull `table` evicts its oldest reports,
+    and `_seen` and `_floor_ms` keep older ones from coming back. Two different reports with equal
+    numbers are an *equivocation*: their author is banned, and the pair is spread as a *proof*.
+
     Args:
         near: up to 16 physically adjacent nodes, whose reports are never evicted for space.
     """
@@ -224,7 +228,6 @@ class GossipView:
         return None
 
     def upsert(self, birth_ms: int, wire: bytes, entry: Entry, known: PeerEntry | None) -> None:
-        """Inserts or updates a peer's thermal report."""
         if birth_ms < self._oldest_ms:
             self._oldest_ms = birth_ms
         if known is None:
@@ -257,7 +260,6 @@ class GossipView:
             seen.popitem(last=False)
 
     def _check_conflict(self, first: bytes, second: bytes) -> None:
-        """Checks whether two thermal reports with the same sequence number conflict."""
         if first[:BODY_BYTES] != second[:BODY_BYTES]:
             self._equivocation(first, second)
 
@@ -275,10 +277,7 @@ class GossipView:
             self.proofs.append(first + second)
 
     def receive_proof(self, data: bytes) -> None:
-        """Bans a node if a proof shows that it signed two reports with the same sequence number.
-
-        Ignores invalid proofs.
-        """
+        """Bans a node if a valid proof shows that it signed two reports with the same numbers."""
         if len(data) != 2 * SIGNED_BYTES:
             self._counters.malformed += 1
             return
@@ -291,7 +290,7 @@ class GossipView:
             self._equivocation(first, second)
 
     def expire(self, now_ms: int) -> None:
-        """Evicts expired thermal reports."""
+        """Evicts reports after `FRESH_MS`, or only after `ENTRY_TTL_MS` if too few would remain."""
         limit = now_ms - FRESH_MS
         if self._oldest_ms >= limit:
             return
@@ -315,6 +314,7 @@ class GossipView:
         random = self._rng.random
         zone = self._zone
         ranked = sorted(
+            # The reports that are newest and least relayed come first; chance breaks near ties.
             [(k.sent + random() - k.birth_ms * SENT_PER_MS, k.node, k) for k in table.values()]
         )
         hot = [k for k in table.values() if k.entry.zone == zone]
@@ -328,7 +328,7 @@ class GossipView:
         total = len(ranked)
         for target in targets[:FAN_OUT]:
             chosen = [k for k in hot if k.node != target]
-            hot.clear()
+            hot.clear()  # Only the first message carries the hottest nodes.
             looked = 0
             while len(chosen) < ENTRIES_PER_MESSAGE - 1 and looked < total:
                 known = ranked[turn % total][2]

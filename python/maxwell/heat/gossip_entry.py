@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 VERSION: Final = 1
 BODY: Final = Struct("<BBHQIIIHhhhHHHhHHHQ")
 IDENTITY: Final = Struct("<BBHQII")
-"""The first 20 bytes of a thermal report, enough to detect duplicates."""
+"""The first 20 bytes of a report. Its fields `[3:]` are (node, boot, seq), which identify it."""
 AGE: Final = Struct("<H")
 BODY_BYTES: Final = 54
 SIGNATURE_BYTES: Final = 64

@@ -149,7 +149,8 @@ class Thermometer:
     def supersedes(self, other: Thermometer) -> bool:
         """Returns whether this selection should replace an earlier one.
 
-        A failed CPU sensor is not replaced by a lesser kind, which would hide the failure.
+        A better (lower) rank does, and an equal one unless it has fewer sensors than a working set.
+        A worse rank replaces a failed set only if it is a CPU driver's; others would mask a fault.
         """
         if self.rank is None or other.rank is None or self.sensors == other.sensors:
             return False

@@ -5,6 +5,9 @@ second, and applies the returned decisions. When a `Move` is returned, the targe
 accepted the job and counts the job's power as load. Call `host` on the target when the job starts
 and `drop` on the source when it leaves. A migration times out after one minute.
 
+The core's own `events.Move` is only a proposal. A *handover* first asks the target, which lists the
+job in `_incoming`, and the source then lists it in `_outgoing`. The core's "watts" are `UNIT_MW`.
+
 Until `serve` opens a socket, the node can only freeze jobs. With `log_only`, it tracks its state
 but returns no decisions and exchanges no packets. Not thread-safe.
 """
@@ -202,11 +205,7 @@ class ThermalController:
     # --- time -------------------------------------------------------------------------------
 
     def turn(self, now_ms: int) -> list[Decision]:
-        """Polls the socket, timers and sensor; returns the decisions since the last call.
-
-        Args:
-            now_ms: monotonic time.
-        """
+        """Polls the socket, timers and sensor at a monotonic time; returns the new decisions."""
         core = self.core
         now_ms = self._now_ms = max(now_ms, self._now_ms)
         if self._read_ms is None:
@@ -388,7 +387,6 @@ class ThermalController:
         return self.link.local_address
 
     def meet(self, *seeds: Address) -> None:
-        """Adds seed addresses for peer discovery."""
         self.link.add_seeds(seeds)
 
     async def close(self) -> None:

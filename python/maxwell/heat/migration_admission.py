@@ -91,14 +91,9 @@ class AdmissionControl:
         return reservation_id
 
     def request(self, now_ms: int, other: int, watts: float, free_w: float) -> int | None:
-        """Reserves capacity for ten seconds for a price-driven migration.
+        """Reserves capacity for ten seconds for a price-driven migration from the node `other`.
 
-        Args:
-            other: ID of the requesting node.
-            free_w: headroom minus existing reservations.
-
-        Returns:
-            The reservation ID, or None if the request is rejected.
+        `free_w` is the headroom minus existing reservations. Returns the ID, or None if rejected.
         """
         if self.closed or self._tokens_w <= 0 or watts > free_w:
             return None

@@ -89,6 +89,9 @@ def alarm_copies(nodes: int) -> int:
 class DistressGossip:
     """Queues, deduplicates and relays alerts about overheating nodes and failing zones.
 
+    `start` and `receive` queue a rumour with a number of `copies`, and `tick` spends one for each
+    recipient. `_seen` has the (node, boot, seq) of each rumour, so that none is queued twice.
+
     Args:
         interval_ms: minimum time between distress messages from the same node.
     """
@@ -109,7 +112,7 @@ class DistressGossip:
         self._interval_ms = interval_ms
         self._queue: list[Rumour] = []
         self._seen: OrderedDict[tuple[int, int, int], None] = OrderedDict()
-        self._last: OrderedDict[tuple[int, bool], int] = OrderedDict()
+        self._last: OrderedDict[tuple[int, bool], int] = OrderedDict()  # Times by (node, is alarm).
         self._deck: list[int] = []  # The shuffled peers that have yet to get their turn.
         self._zones: dict[int, int] = {}  # The time of each zone's latest alarm.
         self.nodes = 1
@@ -117,7 +120,6 @@ class DistressGossip:
 
     @property
     def busy(self) -> bool:
-        """Whether any messages are queued for the next tick."""
         return bool(self._queue)
 
     def has_seen(self, node: int, boot: int, seq: int) -> bool:
@@ -185,10 +187,7 @@ class DistressGossip:
         return new_rumours
 
     def _on_duplicate(self, key: tuple[int, int, int]) -> None:
-        """Cancels one retransmission of a queued overheating alert when a duplicate arrives.
-
-        Zone alarms keep all their retransmissions.
-        """
+        """Cancels one retransmission of a queued distress message. Zone alarms keep all theirs."""
         for rumour in self._queue:
             entry = rumour.entry
             if (entry.node, entry.boot, entry.seq) == key and not rumour.alarm:

@@ -105,12 +105,9 @@ class PowerReportChecker:
         self._recent: dict[int, list[float]] = {}
 
     def check(self, node: int, seq: int, claimed_w: float, outlet_w: float) -> bool:
-        """Compares a node's reported power with its outlet meter's readings.
+        """Returns True once `OUTLET_CONFIRM` reports in a row have contradicted the outlet meter.
 
-        Returns True after `OUTLET_CONFIRM` consecutive mismatches.
-
-        Args:
-            seq: the entry's sequence number; each entry counts only once.
+        Each report (`seq`) counts once. An accusation makes the count negative, to delay the next.
         """
         recent = self._recent.setdefault(node, [])
         recent.append(outlet_w)

@@ -132,7 +132,6 @@ class StandInKeys:
         return hashlib.blake2b(body, key=self._secret, digest_size=64).digest()
 
     def verify(self, node: int, body: bytes, signature: bytes) -> Verdict:
-        """Verifies a simulated signature by recomputing the keyed hash of `body`."""
         if self._checked.get(signature) == body:
             return Verdict.GOOD
         if self.sign_as(node, body) != signature:

@@ -87,6 +87,7 @@ class ThermalEstimate:
         inlet_c, power_w: filtered inlet temperature and power.
         resistance_k_per_w: learned die-to-inlet thermal resistance.
         trusted: whether the latest reading was valid.
+        ready: whether the filters hold a reading. Until then, `update` restarts them.
     """
 
     __slots__ = (
@@ -158,7 +159,7 @@ class ThermalEstimate:
         self._sink_c = low_pass(before, sink, dt, settings.filter_s)
         slope = (self._sink_c - before) / dt
         self._sink_slope = low_pass(self._sink_slope, slope, dt, settings.slope_filter_s)
-        if self._trend is None:
+        if self._trend is None:  # The sensor `is_modelled`; a real one has a trend.
             self.slope_k_per_s = self._sink_slope
             self.t_hat_c = self.t_c + settings.lead_s * self.slope_k_per_s
             is_failing = self._learn(dt) and self._has_resistance_jumped()
@@ -238,10 +239,6 @@ class ThermalEstimate:
         return bool(cooling_fails(self._settings, now, learnt, self.inlet_c, self.power_w))
 
     def momentary_resistance(self) -> float:
-        """Returns the instantaneous thermal resistance in K/W, capped at the configured maximum.
-
-        This is (die − inlet temperature) / (power − heat capacity · temperature slope).
-        """
         rise_k = self.t_c - self.inlet_c
         return momentary_resistance(self._settings, rise_k, self.power_w, self.slope_k_per_s)
 

@@ -9,6 +9,8 @@ The node's states are:
 - ASLEEP: it has no load left, and waits to cool.
 
 An evacuating node alerts its peers, which reply with *offers* of spare watts. `book` holds those.
+After each sensor reading, `advance` changes the state, `_place` matches processes to offers, and
+`_freeze_some` freezes those that are left. A process's *value* is the highest price it will pay.
 """
 
 from __future__ import annotations
@@ -39,7 +41,10 @@ if TYPE_CHECKING:
 
 
 class Evacuation:
-    """Evacuates the node when its cooling or power feed cannot sustain the load."""
+    """Evacuates the node when its cooling or power feed cannot sustain the load.
+
+    Small methods such as `_take_offer` exist so that the simulator's policies can override them.
+    """
 
     def __init__(
         self,
@@ -74,7 +79,7 @@ class Evacuation:
             self._enter(now_ms, State.DRAINING, "feed")
 
     def advance(self, now_ms: int, dt_s: float, h: float) -> None:
-        """Advances the node through overheating, evacuation, suspension and recovery."""
+        """Runs one step. `h` is the node's heat, from 0 at the reference to 1 at the trip point."""
         host = self._host
         if host.is_healthy:
             if reason := self._distress_reason():

@@ -1,4 +1,9 @@
-"""A node's local thermal state: sensor estimates, processes, spare power and price."""
+"""A node's local thermal state: sensor estimates, processes, spare power and price.
+
+`measure` passes each reading on: `estimate` predicts the temperature, `law` prices it against the
+peers' mean, and `admission` derives the spare power. `guard` caps the power, and `machine` has the
+state, which `evacuation` explains and changes through the methods under "States".
+"""
 
 from __future__ import annotations
 
@@ -59,7 +64,6 @@ class HostState:
     # Processes.
 
     def add(self, now_ms: int, process: Hosted) -> None:
-        """Registers a process that started on this node."""
         assert len(self.hosted) < PROCESSES_MAX, "too many processes on this node"
         process.since_ms = now_ms
         process.moving = False
@@ -67,7 +71,6 @@ class HostState:
         self.hosted[process.process] = process
 
     def remove(self, process: int) -> None:
-        """Removes a process that exited or migrated away."""
         self.hosted.pop(process, None)
 
     def bounced(self, now_ms: int, process: int) -> None:
@@ -132,7 +135,6 @@ class HostState:
         return max(0.0, self.excess_w()) if self.state == State.DRAINING else 0.0
 
     def free_w(self) -> float:
-        """Returns the spare power that is not reserved."""
         return self.headroom_w - self.admission.reserved_w()
 
     def offerable_w(self) -> float:
@@ -148,11 +150,7 @@ class HostState:
     # Temperature and price.
 
     def measure(self, now_ms: int, reading: Reading) -> tuple[float, float]:
-        """Updates the thermal estimate, energy price and spare power from a sensor reading.
-
-        Returns:
-            The seconds since the previous reading, and the normalised temperature (`own_heat`).
-        """
+        """Takes in a reading, and returns the seconds since the previous one and `own_heat`."""
         settings, estimate = self.settings, self.estimate
         dt = estimate.update(now_ms, reading.t_c, reading.power_w, reading.inlet_c)
         if isfinite(reading.meter_w):

@@ -51,7 +51,6 @@ class TargetSelector:
         return None
 
     def can_afford(self, process: Hosted, ln_price: float) -> bool:
-        """Returns whether the process is willing to pay the price."""
         return process.ln_value >= ln_price
 
     def believed_ln_price(self, now_ms: int, peer: int, claimed: float) -> float:
