@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 ERROR_LENGTH_MAX: Final = 300
 _NAME: Final = r"([A-Za-z_][\w.:$]{0,78}\w)"
 _CRASHES: Final = tuple(
-    (re.compile(pattern, re.MULTILINE | re.ASCII), words)
-    for pattern, words in (
+    (re.compile(pattern, re.MULTILINE | re.ASCII), phrase)
+    for pattern, phrase in (
         (rf'^  File "[^"\n]*", line \d.*\n(?:  .*\n)*{_NAME}(?::|$)', "{}"),  # Python
         # Node.js: `TypeError: ...`, then frames such as `    at f`, then `Node.js v22`.
         (rf"^{_NAME}(?: \[\w+\])?: .*\n(?=(?:.*\n){{0,60}}Node\.js v\d)(?:.*\n)*?    at ", "{}"),
@@ -124,9 +124,10 @@ def crash_of(output: str, exit_code: int) -> str:
     if name := function_error(output):
         return name
     found = _last_crash(_DECORATION.sub("", output))
-    if found is None or "assertion" in found[0][1].lower():
+    if found is None:
         return ""
-    return found[1].format(found[0][1])
+    match, phrase = found
+    return "" if "assertion" in match[1].lower() else phrase.format(match[1])
 
 
 def error_of(
@@ -167,10 +168,10 @@ def _printable(line: str) -> str:
 
 def _last_crash(output: str) -> tuple[re.Match[str], str] | None:
     """Returns the last match of one of `_CRASHES` and its phrase, unless a test has caught it."""
-    for pattern, words in _CRASHES:
+    for pattern, phrase in _CRASHES:
         if matches := list(pattern.finditer(output)):
             last = matches[-1]
-            return None if _TEST_REPORT.search(output, last.end()) else (last, words)
+            return None if _TEST_REPORT.search(output, last.end()) else (last, phrase)
     return None
 
 

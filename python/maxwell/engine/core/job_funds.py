@@ -258,7 +258,7 @@ class JobFunds:
         left = reserved_uj - self.opening_credits - self.refilled_credits - calls_uj
         return min(credits, max(0, left))
 
-    def _advance(self, ledger: Ledger) -> int:
+    def _rent_beyond_reservation(self, ledger: Ledger) -> int:
         """Returns the rent that keeps a job alive while its home node is asked to reserve more."""
         slot = self._entry.slot
         if not self._entry.job.may_reserve_more or slot is None or not self.is_low(slot):
@@ -269,7 +269,8 @@ class JobFunds:
 
     def refillable(self, ledger: Ledger, credits: int) -> int:
         """Returns the part of a top-up that the job's limits and its reservation allow."""
-        credits = max(self.within_reservation(credits), min(credits, self._advance(ledger)))
+        rent_credits = min(credits, self._rent_beyond_reservation(ledger))
+        credits = max(self.within_reservation(credits), rent_credits)
         limit = self.refill_max(ledger)
         return max(0, credits if limit is None else min(credits, limit))
 

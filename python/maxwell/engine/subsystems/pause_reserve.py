@@ -160,9 +160,8 @@ class PauseReserves(Subsystem):
         funds = entry.funds
         funds.pause_reserve_credits, funds.memory_reserve_credits = self._reserve(entry), 0
         is_frozen = entry.awaits_resume or (entry.is_held and entry.kill_status is None)
-        if entry.gpu is not None and entry.gpu.is_throttled and not entry.is_stopping:
-            return WHOLE_BALANCE
-        if is_frozen:
+        owes_for_gpus = entry.gpu is not None and entry.gpu.is_throttled and not entry.is_stopping
+        if is_frozen or owes_for_gpus:
             return WHOLE_BALANCE
         if entry.config.on_broke == "pause":
             return funds.pause_reserve_credits

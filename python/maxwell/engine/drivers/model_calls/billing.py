@@ -163,7 +163,7 @@ class ModelCalls(PurseOwner):
         self._runaway_calls = RunawayCalls()
         self._blocker = ""
         self._largest_call_microusd = 0
-        self._is_expected = config.expects_model_calls or runs_models
+        self._launches_early = config.expects_model_calls or runs_models
         self._is_closed = False
         self._is_transcript_full = False
 
@@ -301,8 +301,8 @@ class ModelCalls(PurseOwner):
 
     def prepare(self, now_ns: int) -> None:
         """Starts the gateway's process early for a command that is expected to make calls."""
-        if self._is_expected and now_ns >= GATEWAY_START_DELAY_NS:
-            self._is_expected = False
+        if self._launches_early and now_ns >= GATEWAY_START_DELAY_NS:
+            self._launches_early = False
             self.gateway.process.launch()
 
     # Hooks of the gateway.

@@ -232,7 +232,8 @@ class CallDollars(_CallFunds):
         self._grants = [one for one in members if one.limit.name in self._ledger.grants]
         self._job_limit = None
         job = self._entry.owner or self._entry
-        if job.launch.extend_config and job.config.spend_max_microusd is not None:
+        may_have_sandboxes = job.launch.extend_config is not None
+        if may_have_sandboxes and job.config.spend_max_microusd is not None:
             limit = scheduler.limit(f"{job.number}/job", COST)
             self._job_limit = LimitMember.of_dollars(limit, self._shared_room)
             members.append(self._job_limit)
