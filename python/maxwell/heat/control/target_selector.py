@@ -38,10 +38,11 @@ class TargetSelector:
 
     def voluntary_move(self, now_ms: int, ready: list[Hosted]) -> tuple[Hosted, int] | None:
         """Returns the best (process, target), with a probability proportional to its saving."""
-        found = self._best_move(now_ms, ready)
-        if found is not None and self._rng.random() < found[0] / self._settings.softness_ln:
-            return found[1], found[2].node
-        return None
+        if (found := self._best_move(now_ms, ready)) is None:
+            return None
+        gain, process, target = found
+        is_drawn = self._rng.random() < gain / self._settings.softness_ln
+        return (process, target.node) if is_drawn else None
 
     def forced_target(self, now_ms: int, process: Hosted) -> int | None:
         """Returns the cheaper of two peers if it is affordable, regardless of the local price."""
