@@ -56,7 +56,6 @@ class ClusterSnapshot:
 
     @property
     def line(self) -> str:
-        """A status line with each node's temperature and job count."""
         return "   ".join(
             f"{node.name} {node.temperature_c or 0:3.0f} °C {self.jobs[node.name]:2} jobs"
             + ("" if node.heat in ("", "ok") else f" ({node.heat})")

@@ -9,6 +9,9 @@ reserved there: a claim moves one of `row.grants` to `row.lives`, the attempts t
 
 Three tests of a node build on each other: `_is_capable` has the hard requirements, `is_eligible`
 also asks that no capable node has fewer drawbacks, and `can_claim` adds that this node has room.
+
+A job that `is_queued` waits until a node with free cores pulls it from the work queue. Any other is
+*offered* to one node, by writing that name to `row.node`. Either way, the node then *claims* it.
 """
 
 from __future__ import annotations
@@ -103,7 +106,7 @@ class JobAssignment:
         return self._cache.write(replace(row, node=target))
 
     def is_queued(self, row: JobRow) -> bool:
-        """Returns whether a job uses the work queue. Outside a batch, only a first start does."""
+        """Returns whether a job uses the work queue. A restart skips it, except in a batch."""
         if not self.has_queue or row.is_urgent or _is_tied(row):
             return False
         if row.schema > self._members.ring.schema:
@@ -129,10 +132,13 @@ class JobAssignment:
         return capacity.fits(cores, row.memory_bytes, capacity.free())
 
     def must_leave(self, row: JobRow) -> bool:
-        """Returns whether a running job should move, as when this node has given up its account."""
+        """Returns whether a running job should move away from this node.
+
+        It should once a drain has no deadline left, or if a problem has made this node hand the
+        job's account over to a peer.
+        """
         if self._leases.is_shutting_down:  # The engine stops the job, which may yet succeed.
             return False
-        # The job's account is one of this node's, and a peer holds those now.
         is_unpaid = row.home == self._name != self._members.ring.holder_of(self._name)
         is_evicting = self._leases.is_draining and not self._leases.metrics.drain_deadline
         return is_evicting or (is_unpaid and bool(self._leases.metrics.problem))
@@ -224,7 +230,7 @@ class JobAssignment:
         )
 
     def _drawback(self, row: JobRow, node: NodeRow) -> tuple[bool, bool, bool, int]:
-        """Ranks a node: too small, without the provider, avoided, and the job's last failure."""
+        """Returns a node's drawbacks for a job, the gravest first. A lower tuple is better."""
         is_small = 0 < node.memory_bytes < row.memory_bytes
         lacks_provider = is_cut_off(row, node, self._members.nodes.values())
         recency = row.failed_on.index(node.name) + 1 if node.name in row.failed_on else 0
@@ -288,7 +294,7 @@ def as_funded(row: JobRow) -> JobRow:
 
 
 def _is_tied(row: JobRow) -> bool:
-    """Returns whether a VM starts where its checkpoint or its submitted directory is."""
+    """Returns whether a VM belongs on the node with its checkpoint or directory, however busy."""
     is_first_start = row.vm is not None and row.vm.is_implicit and not row.fence
     return is_first_start or row.vm_checkpoint is not None
 

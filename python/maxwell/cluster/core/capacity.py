@@ -2,6 +2,9 @@
 
 A job occupies its cores from the moment the node claims it, except while it sleeps. Agents mostly
 wait for model calls, so a node can hold many more of them than it has cores.
+
+A job counts with all that it asked for while it is `claimed` or not yet measured, and from then on
+with its `ProcessLoad`. Each change puts its name in `JobCache.uncounted`, for `_recount` to apply.
 """
 
 from __future__ import annotations
@@ -42,12 +45,10 @@ class Free(NamedTuple):
     """The cores that would be free even if every sleeping job woke up."""
     memory_bytes: int
     promised_bytes: int
-    """The part of it that jobs may still use within their limits."""
+    """The part of `memory_bytes` that jobs may still use within their limits."""
 
 
 class _Use(NamedTuple):
-    """The cores and memory that one or more processes use."""
-
     busy_cores: int = 0  # Those of processes that are awake.
     held_cores: int = 0  # Also counts those of sleeping jobs.
     memory_bytes: int = 0
@@ -154,7 +155,7 @@ class Capacity:
         return max(0, total - self.busy_gpus - sum(taken.values()))
 
     def fits(self, cores: int, memory_bytes: int, free: Free) -> bool:
-        """Returns whether a job's needs are free.
+        """Returns whether a job fits. Its `memory_bytes` is its memory limit, or 0 if it has none.
 
         A limit is only an upper bound, and could be more than a node ever has free. The first job
         with a limit therefore needs at most half of the node's memory, or none on an empty node.

@@ -1,4 +1,9 @@
-"""A node's copy of the job rows that it needs, and its pending writes to them."""
+"""A node's copy of the job rows that it needs, and its pending writes to them.
+
+A change makes a job `dirty`. The reconciler gets it from `take_dirty` and may call `write`, after
+which the job rests until `on_write_result`. An amendment is applied to every such write until the
+cached row shows its effect, so it must be idempotent. Periodic tasks use `DueJobs` instead.
+"""
 
 from __future__ import annotations
 
@@ -31,14 +36,13 @@ _ORDER: Final = ("reserved", "running", "waiting", "ended")
 
 
 def is_newer(row: JobRow, other: JobRow | None) -> bool:
-    """Returns whether the first job row is newer than the second."""
     if other is None or row.id != other.id:
         return other is None or row.made_at > other.made_at
     return _progress(row) > _progress(other)
 
 
 def _is_ahead(row: JobRow, other: JobRow) -> bool:
-    """Returns whether the first row shows a later attempt or state of the same submission."""
+    """Like `is_newer`, but only for rows of the same submission, and without counting a kill."""
     is_same = (row.id, row.made_at) == (other.id, other.made_at)
     return is_same and _progress(row)[:2] > _progress(other)[:2]
 
@@ -59,7 +63,6 @@ class DueJobs:
         self._names = {row.id: name for name, row in unsettled.items()}
 
     def add(self, job_id: str, name: str) -> None:
-        """Includes a job in the next pass."""
         self._names[job_id] = name
 
     def take(self) -> dict[str, JobRow | None]:
@@ -147,7 +150,6 @@ class JobCache:
             self.dirty.add(name)
 
     def set_attempt(self, name: str, attempt: LocalAttempt | None) -> None:
-        """Stores a job's local attempt, or removes it."""
         if attempt is None:
             del self._attempts[name]
         else:

@@ -132,7 +132,10 @@ class JobQueue:
         return self._capacity.fits(0, row.memory_bytes, self._capacity.free())
 
     def track(self, name: str, row: JobRow | None, now_ms: int) -> bool:
-        """Ends any hold on a job, forgets it unless it is queued, and returns whether it is."""
+        """Returns whether a job is queued, and forgets it if not. Call this before `place`.
+
+        It also ends any hold on the job, which `place` renews for as long as it is needed.
+        """
         self.held.discard(name)
         is_queued = row is not None and row.state == "waiting" and self._assignment.is_queued(row)
         if not is_queued:
@@ -144,7 +147,11 @@ class JobQueue:
         return is_queued
 
     def place(self, row: JobRow, now_ms: int, actions: list[Action]) -> None:
-        """Advances a queued job that was offered to this node, or that this node coordinates."""
+        """Takes the next step for a queued job, apart from the pulling of messages.
+
+        This node claims or holds a job that it has skipped or is meant to run. As the coordinator,
+        it also withdraws an expired offer, and publishes a message for a job that has no offer.
+        """
         members, assignment = self._members, self._assignment
         is_offered = phase_of(row) == "offered"
         if row.name in self.skipped and not is_offered and assignment.can_claim(row):

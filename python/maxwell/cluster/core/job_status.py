@@ -1,8 +1,11 @@
 """Derives a job's status from the cluster store when no node can report it.
 
-For a job that carries a directory, `row.sent` and `row.folder` are the digests of the submitted and
-the latest archive, so they differ if it has results. `row.folder_at` is the path to which those go
-on `row.directory_node`, and is cleared once they have arrived.
+`row.ending` is empty, an encoded error or an *exit record*, which is the job's last `api.Process`.
+`process_of` prefers that record, and otherwise makes up a status from the row's other fields.
+
+A job that carries a directory has results if `row.folder` differs from `row.sent`. They go to the
+path `row.folder_at` on `row.directory_node`, which is cleared once they have arrived. Until then,
+`with_delivery` reports them as missing if a node blocks them, unless they are *kept* for downloads.
 """
 
 from __future__ import annotations
@@ -112,7 +115,6 @@ def checkpoint_lost_error(name: str) -> VmError:
 
 
 def encode_error(error: MaxwellError) -> str:
-    """Encodes an error as JSON, to be stored with a job in the cluster store."""
     return _encode(api.Error(code=error.code, message=error.message, hint=error.hint)).decode()
 
 
@@ -153,7 +155,7 @@ def lost_row(row: JobRow, reason: str, clock: Clock | None = None) -> JobRow:
 
 
 def ended_with_saved_work(row: JobRow) -> JobRow | None:
-    """Ends a job that was lost, if its command's work was saved, so that its batch judges that."""
+    """Ends a lost attempt with the work saved before its judge began, so only the judge repeats."""
     saved = row.saved_work
     if saved is None or saved.fence != row.fence or row.state != "running":
         return None
@@ -287,7 +289,7 @@ def yields_to(row: JobRow, new: JobRow) -> bool:
     inherits the open bills, and the kept files of a failure can be downloaded instead.
     """
     if new.batch and (row.batch, row.home, row.account) == (new.batch, new.home, new.account):
-        # `bills_of` splits a bill with top-ups at `row.funds`, so an heir needs the same funds.
+        # `bills_of` splits a bill with top-ups at `row.funds`, so other funds cannot inherit it.
         bound = tuple(one for one in row.lives if one.gifts and row.funds != new.funds)
         ended = exit_record_of(row.ending)
         is_kept = ended and ended.result_id and ended.exit_code != 0

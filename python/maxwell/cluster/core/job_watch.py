@@ -107,7 +107,8 @@ class JobWatch:
     def on_missing(self, name: str, revision: int, now_ms: int) -> None:
         """Handles a read that found no key for a job that was cached at `revision`.
 
-        A replica may only lack a recent row, and a row that a rollback removed must be restored.
+        A recent row is left alone, because the read may have gone to a lagging replica. An older
+        one is written back if this node still needs it, because a rollback may have removed it.
         """
         self._unconfirmed.discard(name)
         seen, row = self._cache.seen.get(name), self._cache.rows.get(name)
@@ -199,7 +200,7 @@ class JobWatch:
     def excess_finished_jobs(
         self, now_ms: int, kept_ids: Container[str], kept_names: Container[str]
     ) -> list[tuple[str, int]]:
-        """Returns the names and revisions of the settled rows that are due for deletion."""
+        """Returns the names and revisions of the oldest settled rows beyond this node's quota."""
         ring, nodes = self._members.ring, self._members.nodes
         share = max(FINISHED_JOBS_MIN, FINISHED_JOBS_TOTAL // max(1, len(ring.up)))
         count = len(self._finished) - min(FINISHED_JOBS_MAX, share)

@@ -45,7 +45,6 @@ class LeaseManager:
     """Renews this node's lease to run jobs, and marks peers with expired leases as failed.
 
     Args:
-        members: the cached node rows.
         node_id: the ID of the node's state directory.
         instance: see `NodeRow.instance`.
         rng: numbers the heartbeats.
@@ -123,7 +122,12 @@ class LeaseManager:
         )
 
     def _check_identity(self, row: NodeRow) -> None:
-        """Handles a row under this node's name that is not one of its pending heartbeats."""
+        """Handles a row under this node's name that is not one of its pending heartbeats.
+
+        A row from this boot and directory is harmless, unless it is up although this node has
+        joined. Any other row becomes the `rival`, which ends the lease. A rival with this node's ID
+        is a running copy if it renews after this node has joined, or twice before that.
+        """
         # The lock on the state directory proves that an earlier process on it has exited.
         is_same_copy = row.id == self._id and row.instance in ("", self._instance)
         if is_same_copy and not (row.is_up and self._has_joined):
@@ -176,7 +180,6 @@ class LeaseManager:
         return self._awake_ms - max(self._heard_ms.get(name, 0), self._connected_since_ms)
 
     def has_lease(self, now_ms: int) -> bool:
-        """Returns whether this node's time-limited permission to run cluster jobs is valid."""
         return now_ms < self._lease_deadline_ms
 
     @property
@@ -186,7 +189,6 @@ class LeaseManager:
 
     @property
     def lease(self) -> Lease:
-        """The generation number and deadline of this node's permission to run cluster jobs."""
         return Lease(self.epoch, max(0, self._lease_deadline_ms))
 
     @property
@@ -211,7 +213,6 @@ class LeaseManager:
         return self._write(replace(row, state="left", jobs=0))
 
     def remove_node(self, name: str) -> WriteNode:
-        """Returns the write that marks a node that is down as removed."""
         row = self._members.nodes[name]
         assert not row.is_up, f"BUG: removing node {name}, which is up"
         return self._write(replace(row, state="left", is_removed=True, jobs=0, heat_at=""))
@@ -226,7 +227,7 @@ class LeaseManager:
         is_fenced = row is None or row is self.rival or row.epoch != self.epoch or not row.is_up
         if self._name in self._writing or self.has_name_conflict or self.awaits_upgrade:
             return
-        if self._sent_connection != self._reconnects():
+        if self._sent_connection != self._reconnects():  # `is_store_verified` needs a beat at once.
             self._sent_connection = self._reconnects()
         elif now_ms - self._last_heartbeat_ms < (HEARTBEAT_MS // 4 if is_fenced else HEARTBEAT_MS):
             return

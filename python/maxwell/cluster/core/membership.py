@@ -106,7 +106,6 @@ class Membership:
     """Caches the row of every node. Only the load of watched peers is current.
 
     Attributes:
-        name: this node's name.
         nodes: node rows, by name.
         revisions: the store revision of each of those rows.
         name_claims: the watched node that has reserved each name for a pinned process.

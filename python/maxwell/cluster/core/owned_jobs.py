@@ -128,7 +128,6 @@ class OwnedJobs:
 
         Args:
             exit_record: the exit record, as JSON.
-            exited: how it ended.
             is_final: whether this node has killed the job for good.
             usage: the total across all attempts, if known.
             cost: the cost of this attempt alone.

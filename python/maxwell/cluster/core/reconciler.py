@@ -8,6 +8,9 @@ so only one of two competing writers succeeds.
 The reconciler does no I/O, so the same code runs on real nodes and in the fault simulation. Events
 mark jobs as `dirty` in the cache, and `reconcile` takes one step for each: `OwnedJobs` handles
 those that this node has claimed, and `_assign` finds a node for the others.
+
+Some steps are due only because time has passed. Once a second, `_sweep` therefore marks every
+unfinished job as dirty, except those that just run on a peer that is up.
 """
 
 from __future__ import annotations
@@ -209,7 +212,6 @@ class Reconciler:
         return bool(self._cache.dirty) or has_news or self.watch.has_work
 
     def reconcile(self, now_ms: int) -> list[Action]:
-        """Runs one reconciliation pass and returns the actions to execute."""
         actions: list[Action] = []
         cache = self._cache
         if (free_gpus := self.capacity.free_gpus()) != self.metrics.free_gpus:

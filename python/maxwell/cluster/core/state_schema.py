@@ -73,7 +73,6 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     epoch: int
     """Incremented when the node restarts, or rejoins after peers marked it as failed."""
     schema: int = 1
-    """The schema version of this row."""
     schema_max: int = 1
     """The newest schema version that the node supports."""
     beat: int = 0
@@ -347,8 +346,6 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     discount_ppm: int = 0
     """The latest attempt's `RemoteAttempt.discount_ppm`, which outlasts its bill."""
     batch: str = ""
-    """The name of the job's batch."""
-
     memory_bytes: int = 0
     """The memory that a node must have free to take the job."""
     is_urgent: bool = False
@@ -362,7 +359,7 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     is_paced: bool = False
     """Whether a node takes the batch's jobs only as its provider has room."""
     has_default_parallel: bool = False
-    """Whether that applies at least once one of them has called a model there."""
+    """Whether it is paced at least on the nodes where a job of its batch has called a model."""
     is_task: bool = False
     """Whether its batch has a task list, so that conflicting results fail it."""
     task_directory: TaskDirectory | None = None
@@ -380,13 +377,13 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     lost_bills: tuple[tuple[int, tuple[ModelBill, ...]], ...] = ()
     """The fence and last `usage.models` of attempts on failed nodes."""
     overbilled: tuple[ModelBill, ...] = ()
-    """By how much those proved too high when their nodes returned."""
+    """By how much `lost_bills` proved too high when their nodes returned."""
     judged: JudgedWork | None = None
     has_follow_ups: bool = False
     """Whether its batch, and not `restart`, repeats a command or judge that was not scored."""
     saved_work: SavedWork | None = None
     preload: bool = False
-    """Whether its batch has that option, which the `work` of a single job cannot hold."""
+    """Whether its batch has the option `preload`, which the `work` of a single job cannot hold."""
     preloads_tested: bool = False
     """See `ProcessConfig.preloads_tested`."""
     task_variables: tuple[str, ...] = ()

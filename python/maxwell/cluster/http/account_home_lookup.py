@@ -51,7 +51,6 @@ type _Tenure = tuple[int, tuple[str, ...], str] | None
 
 
 def home_down_error(subject: str, node: str) -> NodeError:
-    """Returns the error for an account or grant whose home node does not respond."""
     return NodeError(
         f"{subject} is on node {node}, which is not responding", code="MX2031", hint=_RETRY_HINT
     )
@@ -262,7 +261,11 @@ class HomeNodes:
         return home
 
     async def _search(self, grant_id: str, key: str | None) -> str:
-        """Finds the peer on which a grant is active, or else a node that ran its jobs."""
+        """Finds the peer on which a grant is active, or else a node that ran its jobs.
+
+        The latter is cached only if every candidate has answered and no ledger was moving, because
+        the grant might otherwise be active elsewhere. `others` are the peers that lack its key.
+        """
         await self._refresh_issuers()
         others = {node for node, (_, keys) in self._issuers.items() if key not in (None, *keys)}
         candidates, path = self._peers - others, f"{_GRANTS_PATH}/{grant_id}"
@@ -283,7 +286,6 @@ class HomeNodes:
         return self._member.name if is_local or not found else min(found)
 
     def remember(self, grant_id: str, node: str) -> None:
-        """Caches the node that holds a grant."""
         self._grant_homes[grant_id] = node, self._tenure(node)
         if len(self._grant_homes) > CACHE_SIZE:
             del self._grant_homes[next(iter(self._grant_homes))]

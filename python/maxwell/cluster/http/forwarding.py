@@ -241,7 +241,7 @@ class HomeForwarder:
 
 
 def _check_new_judge(config: ProcessConfig) -> None:
-    """Only a batch's home knows whether its tasks have directories, so either layout may pass."""
+    """Accepts a judge that works with or without task directories; only the home knows which."""
     from maxwell.runtimes.command.judge import check_judge
 
     try:

@@ -3,6 +3,10 @@
 `ClusterHandlers` finds the node for an operator's request, and `LocalHandlers` answers it there. A
 cluster job has a row in the store. A *pinned* process has none, because it stays on its node.
 `REQUEST_GRANT` is set if the client is the holder of a grant, whose jobs are all pinned.
+
+Most methods of `ClusterHandlers` first ask `JobLocator` for the job's row. They answer from the row
+if no node can, and otherwise use `row.node`. Without a row, the name is that of a job whose row was
+deleted (`_pruned_job`), or of a batch or pinned process, whose node `route_to_owner` finds.
 """
 
 from __future__ import annotations
@@ -111,7 +115,6 @@ class LocalHandlers(Handlers):
         self.killer: Final = JobKiller(member, self._process_response)
 
     async def process(self, request: Request) -> Response:
-        """Returns the status of a local process or batch."""
         batch = await self._spread_batch(request)
         return await super().process(request) if batch is None else json_response(batch)
 
@@ -242,7 +245,7 @@ class LocalHandlers(Handlers):
         return key or await self._locator.local_process(name)
 
     async def _moved_key_status(self, request: Request) -> Response | None:
-        """Returns None unless the process is a key that several nodes have billed."""
+        """Returns the total bill of a model key that several nodes have billed, or else None."""
         parts = await self._lister.key_bills.parts_of(await self._find_key(request))
         return json_response(total_of(parts)) if len(parts) > 1 else None
 
@@ -396,7 +399,7 @@ class ClusterHandlers(LocalHandlers):
     async def take(self, submission: api.Submission) -> list[str]:
         """Schedules a job on any node, or runs it here if it depends on this node."""
         member = self._member
-        # Such a request may repeat one that the cluster has stored.
+        # This may be a retry of a job that the cluster has stored, which must not also run here.
         may_be_stored = is_portable(submission) or is_plain_vm(submission)
         if may_be_stored:
             await member.rows.await_first_sync()
@@ -528,7 +531,6 @@ class ClusterHandlers(LocalHandlers):
         return found.state == "ended" and not is_delivering(found, self._locator.is_up)
 
     def _is_stranded(self, row: JobRow) -> bool:
-        """Returns whether a job is on a node that is down and has the restart policy `never`."""
         found = self._member.jobs.get(row.name, row)
         return found.awaits_its_node and self._locator.is_lost(found)
 

@@ -61,6 +61,7 @@ class ClusterLogs:
         has_moved = row.vm is not None and bool(row.vm.suspended)
         follows_restarts = query.follow and row.restart != "never" and row.state != "ended"
         if not has_moved and (query.previous or query.pid or not (query.all or follows_restarts)):
+            # A single attempt is opened before the response starts, so that it can still fail.
             self._opened = {attempt: await self._open(attempt, query.start) for attempt in attempts}
         chunks = stream_logs(self, query, attempts)
         return ClosingStreamingResponse(chunks, query.media_type, lambda: None)

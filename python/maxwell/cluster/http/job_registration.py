@@ -37,7 +37,6 @@ NAMES_MAX: Final = 64
 
 
 def cluster_timeout_error(detail: str) -> NodeError:
-    """Returns the error for an operation that the cluster did not confirm."""
     return NodeError(
         f"cluster request timed out: {detail}",
         code="MX2030",
@@ -216,7 +215,10 @@ class _PendingRegistration:
                 await self._member.billing.release(grant)
 
     async def _is_abandoned(self, grant: str, write: WriteJob) -> bool:
-        """Returns whether `write` can no longer be applied, and no job has its reservation."""
+        """Returns whether `write` can no longer be applied, and no job has its reservation.
+
+        The write may succeed for as long as the row's revision is unchanged, so this advances it.
+        """
         name, reconciler = write.row.name, self._member.reconciler
         await self._member.rows.find_job(name)
         if reconciler.revision_of(name) in (0, write.last):

@@ -37,7 +37,6 @@ class NodeHandlers:
 
     @property
     def routes(self) -> list[Route]:
-        """The node management routes, served in addition to the single-node API."""
         return [
             Route(MEMBERSHIP, self.membership, methods=["GET"]),
             Route(NODES, self.nodes, methods=["GET"]),

@@ -51,7 +51,6 @@ class PeerHandlers:
 
     @property
     def routes(self) -> list[Route]:
-        """The peer-only routes, served in addition to the client API."""
         return [
             Route(SETTLE_PATH, self.settle, methods=["POST"]),
             Route(EXTEND_PATH, self.extend_reservation, methods=["POST"]),

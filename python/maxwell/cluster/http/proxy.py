@@ -1,8 +1,11 @@
 """Proxies a client's request to a peer, streaming the body in both directions.
 
-The relay streams only responses, so the peer downloads the request body from the proxying node. The
-peer's response is a sequence of frames. Keep-alive frames let each side detect the loss of the
-other during a long poll.
+The relay streams only responses, so the peer downloads the request body from the proxying node:
+
+1. `ProxyClient` copies the body into a `_BodyPipe`, and sends an `_Envelope` to `ProxyServer`.
+2. That fetches the body from `_serve_body` into a pipe of its own, from which the handler reads.
+3. The handler's response returns as frames: `HEAD`, any `DATA`, and `END`. Keep-alive frames let
+   each side detect the loss of the other during a long poll.
 """
 
 from __future__ import annotations
@@ -157,7 +160,6 @@ class ProxyClient:
         """Returns an application that proxies one request.
 
         Args:
-            node: the peer.
             grant: the token that limits the request, or None for the operator's authority.
             unreachable: the error to respond with if the peer is down.
             body: replaces a request body that the caller has already read.

@@ -101,7 +101,7 @@ class CarriedDirectory(msgspec.Struct, frozen=True):
     patterns: tuple[str, ...] = ()
     """The patterns of its ignore file and of `exclude`."""
     code: FoundCode | None = None
-    """That of a batch, which a node that only has the archive cannot read."""
+    """A batch's code, as read on `node`. A node that only has the archive cannot read it."""
 
     def add_patterns(self, spec: api.Submission) -> api.Submission:
         """Returns a job that keeps the patterns even if the ignore file changes."""
@@ -153,7 +153,7 @@ class SubmissionRouter:
 
     Args:
         submit_local: submits to the local engine with warnings, and returns the process names.
-        changed_env: returns that field of a retry's `Submit`.
+        changed_env: returns the value of `Submit.changed_env` for a retry.
         engine: stores portable batches.
         killer: kills the jobs of a killed batch.
     """
@@ -323,7 +323,10 @@ class SubmissionRouter:
     async def _prepare(
         self, submission: api.Submission, directory: CarriedDirectory | None
     ) -> _PreparedJob | None:
-        """Stores a portable job's files and builds its row; returns None if it must run here."""
+        """Stores a portable job's files and builds its row; returns None if it must run here.
+
+        `below` is the part of its working directory that differs by task, such as `task-{id}/src`.
+        """
         if pending_uploads(submission):
             spec = await asyncio.to_thread(upload_files, submission, self._uploads)
         else:
@@ -477,8 +480,9 @@ class SubmissionRouter:
     ) -> list[str]:
         """Submits a pinned process or a batch to the engine, under a cluster-wide unique name.
 
-        `kept` is the submission that retries a batch with a `batch_template`, and `code` is
-        `CarriedDirectory.code`.
+        A name that the user chose must be free, unless it is live here, which the engine handles.
+        Without one, generated names are tried. `kept` is the submission that retries a batch
+        with a `batch_template`, and `code` is `CarriedDirectory.code`.
         """
         if batch_template is None:
             check_in_place(submission)

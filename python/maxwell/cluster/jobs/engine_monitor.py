@@ -59,11 +59,9 @@ class EngineMonitor:
         self._expected_sleepers = asyncio.Queue[str]()
 
     def is_responsive(self) -> bool:
-        """Returns whether the engine answers requests."""
         return self._asked_ms is None or self._member.now_ms() - self._asked_ms < ANSWER_MS_MAX
 
     def on_change(self, change: api.Change) -> None:
-        """Handles a process's lifecycle event."""
         self._has_processes.set()
         if change.change in ("paused", "resumed"):
             store_pause(self._member, change.process)
@@ -115,7 +113,11 @@ class EngineMonitor:
             self._member.rows.wake()
 
     async def poll_processes(self) -> None:
-        """Samples the local processes, until cancelled."""
+        """Samples the local processes, until cancelled.
+
+        A waiting job may start as soon as a sample shows room, so samples are frequent while the
+        node is full or paces a batch. Otherwise, the loop rests longer, unless a process changes.
+        """
         processes: list[api.Process] = []
         while True:
             self._has_processes.clear()

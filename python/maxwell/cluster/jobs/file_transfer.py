@@ -3,6 +3,9 @@
 These are a job's uploads, and the archives of its directory: `row.sent` as submitted, and
 `row.folder` with its latest results. To *pin* a file is to protect it from expiry. `retain` pins
 the files of jobs and of batches' template rows, and keeps a replica of each on a peer.
+
+Each pass of `retain` takes the changed rows (`_due_rows`), pins their files and calls `_repair`.
+That copies an ended job's results only if they wait for a node that is down, and are not kept.
 """
 
 from __future__ import annotations
@@ -335,7 +338,6 @@ def _with_copies(digest: str, nodes: tuple[str, ...], row: JobRow) -> JobRow:
 
 
 async def read_blocks(path: Path) -> AsyncIterator[bytes]:
-    """Reads a file in blocks without blocking the event loop."""
     with path.open("rb") as file:
         while block := await asyncio.to_thread(file.read, BLOCK_BYTES):
             yield block

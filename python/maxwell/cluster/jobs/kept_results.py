@@ -99,10 +99,13 @@ class KeptResults:
     async def keep(self, row: JobRow, process: Process, archive: str) -> tuple[str, list[str]]:
         """Stores an attempt's logs and archive, and returns its `result_id` and their nodes.
 
-        After a failure to store them, a successful attempt retries until its job is killed or
-        reassigned. If it has only logs, it retries only while a node is unreachable, so that logs
-        never hold up a job on a full disk. If all peers are down, only a task with new files waits
-        for one, so that other jobs can fail over to a cluster's last node.
+        `archive` is the digest of its changed files, if any. A failed attempt gets one try. A
+        successful one retries until two nodes have the result, or its job is killed or reassigned,
+        with two exceptions:
+
+        - Without new files, it retries only for an unreachable node, and not for a full disk.
+        - If all peers are down, only a task with new files waits for one, so that other jobs can
+          fail over to a cluster's last node.
         """
         member, result, nodes = self._member, None, list[str]()
         kinds = ("", CALLS_STREAM, TRANSCRIPTS_STREAM)

@@ -11,6 +11,7 @@ the unpaid attempts, each numbered by its `fence`. One that has `used` holds an 
 
 For each job of its accounts, a node keeps one share ready while the job may need one, refunds that
 when the job ends, and pays undelivered bills. `_is_due` finds that work, and `_maintain` does it.
+The ready share is in `_next_shares` and in `row.grants`, until a claim moves it to `row.lives`.
 """
 
 from __future__ import annotations
@@ -379,9 +380,10 @@ class RemoteBilling:
         return self._needs_share(row) and not self._awaits_income(row)
 
     def _awaits_income(self, row: JobRow) -> bool:
-        """Returns whether a share can wait. A job needs one at once to leave its node."""
+        """Returns whether a batch's running job goes without a share; see `SHORT_ACCOUNT_MS`."""
         reconciler = self._member.reconciler
         is_short = reconciler.account_of(row) in self._short_until_ms
+        # A job that has to leave its node needs a share at once.
         is_staying = row.state == "running" and not self._is_evacuating(row.node)
         return bool(row.batch) and not row.grants and is_short and is_staying
 

@@ -126,7 +126,6 @@ class ReservationClient:
         self._sweeps = {home: sweep for home, sweep in self._sweeps.items() if home in homes}
 
     def is_sweep_due(self, home: str) -> bool:
-        """Returns whether enough time has passed since a home's last `sweep`."""
         jobs, last = len(self._member.reconciler.unsettled), self._sweeps.get(home)
         interval_ms = max(SWEEP_INTERVAL_MS, SWEEP_MS_PER_JOB * jobs)
         return last is None or self._member.now_ms() - last[0] >= interval_ms
@@ -134,7 +133,9 @@ class ReservationClient:
     async def sweep(self, home: str, pending: Iterable[str]) -> None:
         """Refunds the shares that a crash or takeover left behind. Check `is_sweep_due` first.
 
-        The cache must have all of the home's rows. `pending` may still be written to one.
+        A share is unused if it is in no row or range, is not new, and is not `pending` a write to a
+        row. It is then a *suspect*, and is refunded if the next sweep finds it unused again. The
+        cache must have all of the home's rows.
         """
         now_ms = self._member.now_ms()
         swept_ms, suspects = self._sweeps.get(home, (None, set[str]()))

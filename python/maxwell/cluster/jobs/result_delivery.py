@@ -82,7 +82,7 @@ class ResultDelivery:
     def __init__(self, member: MemberContext) -> None:
         self._member = member
         self._finished: dict[str, JobRow | None] = {}
-        """Deliveries that the store has yet to record: the row, if its archive can then go."""
+        """The unrecorded deliveries by job ID. The value is None if the archive must stay."""
         self._retry_at_ms: dict[str, int] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._has_batch_exits = asyncio.Event()
@@ -175,7 +175,11 @@ class ResultDelivery:
                 return []
 
     async def run(self) -> None:
-        """Delivers the results of finished jobs, until cancelled."""
+        """Delivers the results of finished jobs, until cancelled.
+
+        A delivery is either put off (`_retry_at_ms`) or reaches `_finish`, which amends the row.
+        Its archive is deleted only in a later pass, once the store has recorded that.
+        """
         member = self._member
         while True:
             with suppress(TimeoutError):
@@ -203,7 +207,7 @@ class ResultDelivery:
                     await self._write_back(row)
 
     def _must_close(self, row: JobRow) -> bool:
-        """Returns whether this node must end a delivery for which waiting has no use."""
+        """Returns whether to end a delivery to a node that is removed, or down and owed nothing."""
         reconciler = self._member.reconciler
         node = reconciler.nodes.get(row.directory_node)
         if node is None or node.is_up or not (node.is_removed or row.folder == row.sent):

@@ -1,4 +1,8 @@
-"""Moves rows between the reconciler, JetStream and peers, and wakes tasks that wait for them."""
+"""Moves rows between the reconciler, JetStream and peers, and wakes tasks that wait for them.
+
+Peers notify a node only of the rows that involve it (`_is_current`). Any other row must be read:
+once by `load_job`, or repeatedly by `_follow` for as long as a task waits for it in `wait_until`.
+"""
 
 from __future__ import annotations
 

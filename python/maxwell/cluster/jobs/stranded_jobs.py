@@ -101,7 +101,6 @@ class StrandedJobs:
         return ""
 
     def forget(self, exited: Process) -> None:
-        """Drops the state of a process that has exited."""
         self._stalls.pop(exited.pid, None)
         self._overdue.pop(exited.name, None)
 

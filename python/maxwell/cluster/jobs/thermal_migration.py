@@ -94,7 +94,6 @@ class ThermalMigration:
             await controller.close()
 
     def _publish(self, controller: ThermalController) -> None:
-        """Updates the thermal state that peers see."""
         reconciler = self._member.reconciler
         state = controller.state if controller.is_active else ""
         has_changed = state != reconciler.metrics.heat
@@ -114,11 +113,7 @@ class ThermalMigration:
             (self._controller.drain if is_on else self._controller.resume)()
 
     def fail_fan(self) -> None:
-        """Simulates a fan failure.
-
-        Raises:
-            ConfigError: MX1000 if the node has no simulated sensor.
-        """
+        """Simulates a fan failure, or raises MX1000 if the node has no simulated sensor."""
         cpu = None if self._controller is None else self._controller.sensor.simulated_cpu
         if cpu is None:
             raise ConfigError(
@@ -128,7 +123,6 @@ class ThermalMigration:
         cpu.fail_fan()
 
     async def _poll(self) -> None:
-        """Periodically updates the thermal controller with local jobs and peer addresses."""
         while True:
             with suppress(MaxwellError):
                 info = await self._engine.request(messages.GetNode(), messages.NodeInfo)
@@ -211,7 +205,6 @@ class ThermalMigration:
 
 
 def thermal_job_id(row: JobRow) -> int:
-    """Returns the numeric job ID used by thermal controllers."""
     return int.from_bytes(hashlib.blake2b(row.id.encode(), digest_size=8).digest(), "little")
 
 

@@ -330,7 +330,6 @@ class JobDirectories:
         return PackedDirectory("", [error, *self._retain(self._root / name, what="files")], error)
 
     def remove(self, name: str) -> None:
-        """Removes a working directory."""
         self.trees.release(self._root / name)
         remove_tree(self._root / name)
         remove_tree(self.kept_logs(name))
@@ -354,7 +353,6 @@ class JobDirectories:
         Args:
             digest: the archive of the job's changes or final directory.
             baseline: the archive that was submitted.
-            directory: the destination.
             job: the job's name, which is appended to the names of conflicting files.
             vm: applies the rules for a VM, whose deletions and symlinks are written back too.
             patterns: the exclusion patterns with which the directory was archived.

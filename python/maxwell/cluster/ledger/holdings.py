@@ -6,6 +6,9 @@ A replica's `Head` in NATS names the holder. Copies are compared by `lineage` (a
 
 A home that is cut off goes on changing its copy, while an adopter changes the replica. The head
 therefore keeps the version at which they parted (`bases`), from which the home later merges both.
+
+A ledger in `held` enters `heads` by `resume` if the engine's copy `is_current`, and otherwise by
+`claim`. Only then does `flush` replicate it. A failed write empties `heads`, and this starts over.
 """
 
 from __future__ import annotations

@@ -209,6 +209,9 @@ class LedgerReplicator:
     async def _replicated(self, operation: messages.Operation) -> AsyncGenerator[None]:
         """Surrounds an engine request whose effect must be replicated before it is acknowledged.
 
+        Before the request, this waits until the ledgers are verified. Afterwards it takes a ticket
+        from `_requested`, and waits until a flush that `_step` began later has raised `_flushed`.
+
         Raises:
             NodeError: MX2030 if NATS is unavailable or another node has taken over the ledger,
                 MX2007 or MX2034 if storage is full.

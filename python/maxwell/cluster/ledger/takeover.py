@@ -70,7 +70,11 @@ class Takeover:
                 await holdings.claim(OWN, head)
 
     async def rebalance(self) -> None:
-        """Returns the ledgers of nodes that are back, and adopts those without a holder."""
+        """Gives up, returns and adopts ledgers, in that order.
+
+        A node with a lasting problem gives up its own. Adopted ledgers are released for the same
+        reason, or because their home is back. Last, the vacant ones of absent nodes are claimed.
+        """
         holdings, reconciler = self._holdings, self._reconciler
         nodes, now_ms = reconciler.nodes, self._clock.boot_ns() // 1_000_000
         must_yield = self._can_yield and reconciler.health.problem_ms(now_ms) >= HANDOVER_MS

@@ -80,9 +80,7 @@ class Client(Protocol):
         *,
         timeout: float,  # noqa: ASYNC109
         headers: dict[str, str] | None = None,
-    ) -> Message:
-        """Sends a request and waits for the reply."""
-        ...
+    ) -> Message: ...
 
     async def publish(self, subject: str, payload: bytes = b"", reply: str = "") -> None:
         """Sends a message without waiting for it to arrive."""

@@ -3,6 +3,9 @@
 JetStream can lose acknowledged writes, as when it is restored from a backup. Such a *rollback*
 shows as a lower revision of the stream (`_check_revision`) or of a key (`_is_lost`). `listen` then
 reports it, so that the node writes its newer rows back, and loads all rows again.
+
+A row's *revision* is its position in the one stream that has all keys. `listen` scans every row
+once, and then watches some keys. `_restart_watch` makes it check the stream and subscribe again.
 """
 
 from __future__ import annotations
@@ -124,7 +127,6 @@ class ClusterStore:
         self._is_closed = False
 
     async def open(self) -> None:
-        """Creates the stream if it is missing."""
         await create_stream(self._js, _stream())
 
     async def upgrade_stream(self) -> list[str]:
@@ -166,7 +168,6 @@ class ClusterStore:
             return False
 
     async def shared_key(self) -> bytes:
-        """Returns the cluster-wide shared key, creating it on first use."""
         return await self.get_or_create(KEY, secrets.token_bytes(KEY_BYTES))
 
     async def get_or_create(self, key: str, default: bytes) -> bytes:
@@ -259,8 +260,8 @@ class ClusterStore:
     async def _check_last_job_writes(self) -> None:
         """Detects that a server has come back without this node's last write to a job.
 
-        A heartbeat misses that if the restored state has its revision, and a finished job's row is
-        never written again.
+        No conflict may ever show that loss: the restored state may have the latest heartbeat, and a
+        finished job's row is never written again.
         """
         for connection in sorted(self._last_job_writes.keys() - {self._client.stats["reconnects"]}):
             written, revision = self._last_job_writes[connection]
@@ -471,7 +472,6 @@ def describe_failure(error: Exception) -> str:
 
 
 def is_clustered(info: StreamInfo) -> bool:
-    """Returns whether a stream's server is part of a NATS cluster."""
     return info.cluster is not None and bool(info.cluster.name)
 
 

@@ -67,11 +67,7 @@ def find_server() -> Path:
 
 
 def verify_checksum(path: Path) -> None:
-    """Verifies a server binary against the pinned checksums.
-
-    Raises:
-        ConfigError: MX2033 on a mismatch.
-    """
+    """Raises `ConfigError` (MX2033) unless a server binary has one of the pinned checksums."""
     with path.open("rb") as file:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
     if digest not in DIGESTS:

@@ -62,7 +62,6 @@ class NatsWarnings:
         self._report([f"{error.message}; retrying (hint: {error.hint})"])
 
     def on_connection_event(self, text: str) -> None:
-        """Logs a message from `connect`."""
         if not text.startswith(RECONNECT_FAILED):
             self.outage = ""
         elif "CERTIFICATE" not in self.outage:  # That matters more than one stopped server.

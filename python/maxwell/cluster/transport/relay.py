@@ -3,6 +3,10 @@
 A short response is one message. A long one is streamed in acknowledged chunks, which provides
 backpressure and detects disconnected readers. A request above the server's payload limit is sent
 in parts.
+
+The reader subscribes to an inbox and sends a `RelayRequest`. The reply is the *head*, which has the
+status and the start of the body. If it `has_more`, chunks follow at the inbox, the last one empty.
+A reader is *stalled* while its caller is busy with a chunk, and says so when the responder pings.
 """
 
 from __future__ import annotations
@@ -86,7 +90,6 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 def subject_of(node: str) -> str:
-    """Returns the NATS subject on which a node receives requests."""
     return f"maxwell.to.{node}"
 
 
@@ -111,7 +114,6 @@ class Relay:
 
     @property
     def payload_bytes_max(self) -> int:
-        """The server's `max_payload`."""
         return self._client.max_payload
 
     @property

@@ -95,7 +95,7 @@ class PortableBatch:
         row = encryption.encrypt_row(replace(self.template, work=work, encrypted_env=""))
         if process.get("preload", True):
             row = replace(row, task_variables=tasks.task_variables(env))
-        if escalate:  # It repeats what a node has interrupted, preferably elsewhere.
+        if escalate:  # An attempt that its node interrupts is repeated, preferably on another node.
             nodes = tuple(one.node for one in result.history[-1:] if one.verdict == "interrupted")
             restart = "lost" if row.restart == "never" else row.restart
             row = replace(row, restart=restart, failed_on=nodes)

@@ -119,7 +119,7 @@ class BatchSubmitter:
         member.retained_ids = self
 
     def __contains__(self, job_id: object) -> bool:
-        """Returns whether a batch may still have to count a job, or correct its result."""
+        """Returns whether a batch may still need a job's row. Any may, until all are loaded."""
         homes = (self._member.name, *self._member.reconciler.metrics.adopted)
         is_followed = job_id in self._jobs or job_id in self._corrections.jobs
         return is_followed or not self._homes.issuperset(homes)
@@ -227,13 +227,16 @@ class BatchSubmitter:
     # Synchronisation with the engine.
 
     async def _step(self) -> None:
-        """Counts the jobs that have exited and takes new indexes, in one transaction."""
+        """Counts the jobs that have exited and takes new indexes, in one transaction.
+
+        `homes` are the nodes whose accounts, and thus batches, this node holds. When they change, a
+        *full* sync loads every batch again and takes no indexes. Other syncs exchange only changes.
+        """
         member = self._member
         homes = member.billing.homes
         epoch = member.reconciler.leases.epoch
         if self._epoch != epoch:  # The lease has lapsed, so a peer may have held the batches.
             self._epoch, self._homes = epoch, set()
-        # A full sync loads every batch again. Any other exchanges only changes.
         if is_full := not homes or homes != self._homes:
             self._homes &= homes
             member.billing.shares.keep_only(self._homes)
@@ -383,7 +386,10 @@ class BatchSubmitter:
             self._wakeup.set()
 
     def _check(self, job: BatchJob) -> None:
-        """Acts on the current state of a job's row."""
+        """Creates a job's row if it has none, reports its exit, or else applies a pause or kill.
+
+        A paused batch *holds back* a job that has not started, which returns it to the engine.
+        """
         if job in self._exits:
             return
         batch, row = job.batch, self._stored(job)

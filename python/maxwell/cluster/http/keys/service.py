@@ -2,6 +2,9 @@
 
 One gateway thus sees all calls of a key, which it needs to recognize conversations and loops. No
 funds are set aside for other nodes. While a grant moves, its calls wait here, unsent.
+
+A key is its `KeyTerms`, encrypted with the issuing node's secret. Every node publishes its secret,
+so that any node can `open` the key, and then `route` the call through a tunnel to the holder.
 """
 
 from __future__ import annotations

@@ -238,7 +238,6 @@ class LocalVms:
         return VmExit(checkpoint, f"Suspended on node {here} because {cause}.")
 
     def forget(self, name: str, fence: int) -> None:
-        """Drops the state of an attempt that has ended."""
         self._running.pop((name, fence), None)
 
     def _final_checkpoint(self, row: JobRow, pid: int) -> str:
