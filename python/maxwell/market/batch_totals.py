@@ -1,6 +1,8 @@
 """Tracks the cost of each batch's model calls against its `total_spend_max`.
 
 As with daily limits, a cost is counted when it is reserved, so a crash cannot cause undercounting.
+For a call that may cost 10 and does cost 4, `reserve(10)` adds 10 to both `TotalSpend` and
+`_reserved`. `reserve(-6)` frees 6 in both, and `spend(4)` takes the rest out of `_reserved` alone.
 """
 
 from __future__ import annotations
@@ -95,7 +97,6 @@ class BatchTotals:
             self._changed.add(batch)  # Its replica includes the limit.
 
     def close(self, batch: str) -> None:
-        """Forgets a batch that has finished."""
         self._limits_microusd.pop(batch, None)
         if self._by_batch.pop(batch, None) is not None:
             self._changed.add(batch)

@@ -9,9 +9,10 @@ standard errors of the ratio, from the verdicts and the costs of both batches. A
 weight of 0.6 until it trails by two and a half. Luck therefore seldom separates equal batches, and
 a new batch has the full weight.
 
-The usage of running tasks counts, so a batch that never finishes one falls behind. It has the
-benefit of the doubt: they are presumed to be about to end, and most of them to be solved. Time is
-no input, so slow tasks are at no disadvantage.
+Each batch's optimistic `_hoped_rate` is compared with the best of the cautious `_proven_rate`s. The
+usage of running tasks counts, so a batch that never finishes one falls behind. The hoped rate
+presumes that they are about to end, and that most will be solved. Time is no input, so slow tasks
+are at no disadvantage.
 """
 
 from __future__ import annotations
@@ -27,15 +28,15 @@ if TYPE_CHECKING:
 WEIGHT_PPM_MIN: Final = PPM // 16
 """Every batch keeps this part of the best batch's share."""
 _EXPONENT: Final = 4
-"""A batch that is shown to be a sixth worse has half the weight, and at half the rate the least."""
+"""A rate that is a sixth lower halves the weight, and half the rate gives `WEIGHT_PPM_MIN`."""
 _ERRORS_PPM: Final = 1_500_000
 """The standard errors by which a batch may trail without losing weight."""
 _CLEAR_ERRORS_PPM: Final = 2_500_000
-"""Those by which it must trail to get less than `_DOUBTFUL_WEIGHT_PPM`."""
+"""The standard errors by which a batch must trail to get less than `_DOUBTFUL_WEIGHT_PPM`."""
 _DOUBTFUL_WEIGHT_PPM: Final = 600_000
-"""It leaves one of two batches three eighths, so that luck seldom costs it much."""
+"""Beside one rival, this weight is a share of three eighths, so that luck seldom costs much."""
 _COST_VARIANCE_PPM_MIN: Final = PPM // 2
-"""It is typical of recorded agents. A batch's first tasks often understate its own."""
+"""This variance is typical of recorded agents. A batch's first tasks often show too little."""
 
 
 class Evidence(NamedTuple):

@@ -128,7 +128,11 @@ class Quality:
             samples.append(self._last)
 
     def _advance(self, spent_uj: int, calls: CallUsage) -> int:
-        """Returns the position after new usage. Local energy counts as calls of the mean size."""
+        """Returns the position after new usage, in microjoules or else in calls per job.
+
+        A call switches to the latter, and a whole window without one switches back. In between,
+        local energy counts as calls of the mean size.
+        """
         before, self._calls = self._calls, calls
         calls_uj = calls.energy_uj - before.energy_uj
         if calls_uj and not self.is_calling:

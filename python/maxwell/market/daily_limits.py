@@ -1,7 +1,8 @@
 """Tracks the cost of each account's model calls per UTC day, against an optional limit.
 
 As with grants, a cost is counted when it is reserved, so a crash cannot cause undercounting. A call
-that is in flight at midnight counts towards the new day.
+that is in flight at midnight counts towards the new day: `reserve` adds it to both the day's row
+and `_reserved`, with which the next row begins, and `spend` takes it out of `_reserved` alone.
 """
 
 from __future__ import annotations
@@ -93,13 +94,11 @@ class DailyLimits:
             self._store(account, row)
 
     def close(self, account: str) -> None:
-        """Forgets a closed account."""
         del self._reserved[account], self.held_remotely[account]
         if self._by_account.pop(account, None) is not None:
             self._changed.add(account)
 
     def limit_microusd(self, account: str) -> int | None:
-        """Returns an account's daily limit, or None if it has none."""
         row = self._by_account.get(account)
         return None if row is None else row.limit_microusd
 

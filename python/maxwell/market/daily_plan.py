@@ -98,7 +98,11 @@ class _Need(NamedTuple):
 
 
 def plan_day(claims: Mapping[str, Claim], left_microusd: int) -> dict[str, Allowance]:
-    """Returns each batch's allowance, or none at all if one is alone or the dollars are ample."""
+    """Returns each batch's allowance, or none at all if one is alone or the dollars are ample.
+
+    If the dollars cover the expected need, only `jobs_max` applies. Otherwise they are divided
+    twice: `parts` are the batches' sums for the whole day, and `released` what each may use by now.
+    """
     if len(claims) <= 1 or sum(map(_cautious_microusd, claims.values())) <= left_microusd:
         return {}
     day_microusd = max(0, left_microusd) + sum(claim.today_microusd for claim in claims.values())

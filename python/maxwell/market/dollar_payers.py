@@ -5,6 +5,9 @@ account's savings down to a floor. Below the floor, it gets only an equal share 
 
 A *pool* is the payer whose balance a sub-grant spends. A payer's funder may be such a payer too, so
 its *source* is the first account up that chain with credits of its own.
+
+Each settlement calls `refill`, which moves every active payer towards a target balance. A job that
+needs more at once calls `cover`. If that falls short, this *demand* raises the target for a while.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ class DollarPayers:
 
     Attributes:
         income_mw: the rate of each account's income.
-        demands: what `cover` was asked for by payer, and the settlements for which that holds.
+        demands: the credits that each payer saves up for, and for how many more settlements.
         numbers: a small number for each payer, reused because cells retain every bidder.
         short: the payers whose funding account could not afford their latest refill.
     """

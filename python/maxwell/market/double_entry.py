@@ -78,11 +78,9 @@ class BalanceBook:
 
     @property
     def minted(self) -> int:
-        """Total credits minted."""
         return self._minted
 
     def open(self, key: Key) -> None:
-        """Creates a balance of zero, or raises `LedgerError` if it already exists."""
         if key in self._balances:
             raise LedgerError(f"{key[0]} {key[1]!r} already exists")
         self._balances[key] = 0
@@ -90,7 +88,6 @@ class BalanceBook:
             self.changed.add(key)
 
     def close(self, key: Key) -> None:
-        """Removes a balance, or raises `LedgerError` if it is non-zero or does not exist."""
         if self.balance(key):
             raise LedgerError(
                 f"cannot close {key[0]} {key[1]!r}: {self.balance(key)} credits remain"
@@ -100,14 +97,12 @@ class BalanceBook:
             self.changed.add(key)
 
     def balance(self, key: Key) -> int:
-        """Returns a balance, or raises `LedgerError` if it does not exist."""
         balance = self._balances.get(key)
         if balance is None:
             raise LedgerError(f"{key[0]} {key[1]!r} not found")
         return balance
 
     def total(self, kind: BalanceClass) -> int:
-        """Returns the sum of all balances of one class."""
         return self._totals[kind]
 
     def mint(self, credits: int, *, kind: str) -> None:

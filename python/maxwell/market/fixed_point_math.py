@@ -154,6 +154,5 @@ class BaselineModel:
         )
 
     def observe(self, outcome: int) -> None:
-        """Updates the model with an observed outcome."""
         self._counts[outcome] += 1
         self._total += 1

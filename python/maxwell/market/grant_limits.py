@@ -95,22 +95,12 @@ class Allowances:
         return name in self._by_name
 
     def __getitem__(self, name: str) -> Allowance:
-        """Looks up an allowance by account name.
-
-        Raises:
-            LedgerError: MX1300 if it does not exist.
-        """
         found = self._by_name.get(name)
         if found is None:
             raise LedgerError(f"grant {name!r} not found")
         return found
 
     def open(self, name: str, allowance: Allowance) -> None:
-        """Adds an allowance.
-
-        Raises:
-            LedgerError: MX1300 if the name is taken or the parent does not exist.
-        """
         if name in self._by_name or (allowance.parent and allowance.parent not in self._by_name):
             raise LedgerError(
                 f"grant {name!r} already exists or its parent {allowance.parent!r} was not found"

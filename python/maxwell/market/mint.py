@@ -28,8 +28,6 @@ class PowerMint:
     minting pauses until the deficit is recovered.
 
     Args:
-        power_mw: the operator's power cap.
-        idle_power_mw: the node's idle power.
         shares_ppm: income share by account; the sum is at most 1,000,000.
 
     Attributes:
@@ -101,6 +99,9 @@ class PowerMint:
 
     def epoch(self, ledger: Ledger, *, elapsed_ns: int, system_uj: int) -> dict[str, int]:
         """Mints the credits due since the last call and funds the accounts.
+
+        `_granted_pj` grows with time. What remains of it after system energy and `_base_pj` is
+        divided by the shares, and each account gets its part less what is already `_minted` for it.
 
         Args:
             ledger: a ledger in which the accounts are open.
@@ -188,9 +189,6 @@ def open_books(
         idle_power_mw: the node's idle power according to its energy model.
         idle_is_sure: see `make_mint`.
 
-    Returns:
-        The mint to use for subsequent epochs.
-
     Raises:
         ConfigError: MX1010 if the budget does not cover the initial funds and escrows, MX1013 if
             the power cap is not above idle power. Nothing is minted in either case.
@@ -226,7 +224,6 @@ def make_mint(fleet: FleetConfig, *, idle_power_mw: int, idle_is_sure: bool = Fa
     """Creates the mint for a fleet's power cap or budget.
 
     Args:
-        fleet: provides the power cap and the income shares.
         idle_power_mw: the node's idle power according to its energy model.
         idle_is_sure: whether idle power was measured without other load. If not, a reading above
             the cap does not fail the run; minting pauses until `Mint.set_idle` lowers it.

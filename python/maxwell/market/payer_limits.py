@@ -106,7 +106,8 @@ class LedgerLimits:
 class RemoteLimits:
     """The `PayerLimits` of an account on another node, as of that node's latest answer.
 
-    That node enforces them. `is_limited` says whether the account is known to have one.
+    That node enforces them. Its answer has a ceiling for each limit, up to which the job may spend
+    and reserve in all. Before the first answer, an account that `is_limited` has `_UNKNOWN`.
 
     If the job `is_soft`, other jobs' reservations do not count here. They may overdraw the total,
     which must not undo the approval of a call.

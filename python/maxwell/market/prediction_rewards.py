@@ -205,7 +205,6 @@ class QuestionBook:
         }
 
     def forget(self, process: int) -> None:
-        """Discards the state of an exited process."""
         for number in self._subscriptions.pop(process, ()):
             self._closed.discard((process, number))
 
@@ -223,7 +222,6 @@ class QuestionBook:
         return any(self.can_pay(predicate) for predicate in self._predicates_of(process))
 
     def can_pay(self, question: Stream | Predicate) -> bool:
-        """Returns whether the question's sponsor has unreserved credits."""
         return self._ledger.free_balance(question.sponsor) > 0
 
     def empty(self) -> frozenset[str]:

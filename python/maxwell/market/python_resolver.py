@@ -43,7 +43,6 @@ class CallableResolver(ResolverState):
     in well under an epoch. In deterministic mode it must depend only on the lines.
 
     Args:
-        function: verifies one line.
         streams: the streams to read; `report` by default.
         base_rate: the expected pass rate, in units of 2^-32. If set, True gains bits and False
             loses bits; otherwise True scores none.
@@ -76,7 +75,6 @@ class CallableResolver(ResolverState):
         )
 
     def recall(self, known: Mapping[str, str]) -> None:
-        """Restores the set of results that were already paid for."""
         self._paid.update(known)
 
     def succeed(self, process: int | str, successor: int | str) -> None:
@@ -86,7 +84,6 @@ class CallableResolver(ResolverState):
         self._success_rates.forget(process)
 
     def judge(self, process: int | str, line: str) -> Verdict:
-        """Accepts a line that is new to this reward and that the function approves of."""
         text = line.strip()
         result = text.split(None, 1)[0] if self._once_a_task and text else text
         if len(result) > _RESULT_LENGTH_MAX:
@@ -141,7 +138,6 @@ def function_resolver(
 
 
 def invalid_return_reason(value: object) -> str:
-    """Returns the reason for rejecting a line whose function returned an unusable value."""
     kind = type(value).__name__
     return f"the function returned {kind}, not a bool or 0 to {REPORTED_BITS_MAX} bits"
 

@@ -88,7 +88,6 @@ class Decision:
     """The winner and price of one time slice, with ``floor_ppm <= price_ppm <= bid_ppm``.
 
     Attributes:
-        winner: The account that won.
         price_ppm: The critical price, in parts per million of the cost price.
         bid_ppm: The winner's bid as entered: clamped, and rounded down to the grid.
         floor_ppm: The minimum bid that applied to the winner.

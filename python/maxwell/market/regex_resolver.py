@@ -162,7 +162,6 @@ class RegexResolver(ResolverState):
         return self._success_rates.record_success(process, public) if is_result else None
 
     def judge(self, process: int | str, line: str) -> Verdict:
-        """Accepts a line whose number improves on the process's own best by `min_step`."""
         found = self._matcher.search(process, line)
         if isinstance(found, Verdict):
             return found
@@ -201,7 +200,6 @@ class RatioResolver(ResolverState):
             self._best = stored
 
     def judge(self, process: int | str, line: str) -> Verdict:
-        """Accepts a line whose number improves on the best value by `min_step`."""
         found = self._matcher.search(process, line)
         if isinstance(found, Verdict):
             return found

@@ -116,7 +116,6 @@ class RewardBook:
 
     @property
     def by_name(self) -> Mapping[str, _Reward]:
-        """Each reward's configuration and verifier."""
         return self._rewards
 
     def track(self) -> None:
@@ -174,7 +173,6 @@ class RewardBook:
                 reward.resolver.forget(process)
 
     def forget(self, process: ProcessId) -> None:
-        """Discards the state of an exited process."""
         for reward in self._subscriptions.get(process, ()):
             if isinstance(reward.resolver, ResolverState):
                 reward.resolver.forget(process)

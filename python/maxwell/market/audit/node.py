@@ -254,7 +254,6 @@ def _check_continuity(
 
 
 def _add_receipt_checks(audit: Audit, state: AuditState) -> None:
-    """Records the signing public key and a summary of the verified receipts in `audit`."""
     if state.first is None or state.before is None or not state.first.key:
         return
     audit.key = format_public_key(state.first.key)

@@ -70,19 +70,16 @@ _PAID: Final = ("burned", "premium", "rent", "tax", "admission", "request_credit
 
 
 def field_value(receipt: Receipt, name: str) -> int:
-    """Returns a receipt field by its registered name."""
     return receipt.value(*_FIELD_KEYS[name])
 
 
 def signed_replies(receipt: Receipt) -> ReplyRecord | None:
-    """Returns the reply counts in a receipt, if it has any."""
     if REPLIES.key not in receipt.figures:
         return None
     return ReplyRecord(**{f.name: receipt.value(REPLIES.key, f.key) for f in REPLIES.fields})
 
 
 def signed_gpu(receipt: Receipt) -> GpuBill | None:
-    """Returns the GPU bill in a receipt, if it has one."""
     if (values := receipt.figures.get(GPU.key)) is None:
         return None
     return msgspec.convert(
@@ -100,7 +97,6 @@ class ReceiptIndex:
         self._found: dict[str, tuple[Receipt | None, dict[str, int]]] = {}
 
     def __contains__(self, name: str) -> bool:
-        """Whether a process has receipts."""
         return name in self._chains
 
     def lookup(self, name: str) -> tuple[Receipt | None, dict[str, int]]:

@@ -51,7 +51,6 @@ class MintSnapshot(msgspec.Struct, frozen=True):
 
 
 def read_mint_limits(event: Event) -> MintLimits:
-    """Parses the minting limits from an `allowed` event."""
     credits = event.integer("opening_credits") + event.integer("budget_credits")
     covers_gpus = event.fields.get("covers_gpus") is True
     return MintLimits(credits, event.integer("power_mw"), event.t_ns, covers_gpus)

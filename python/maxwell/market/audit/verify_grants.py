@@ -70,7 +70,6 @@ def spent_by(receipts: Iterable[Receipt]) -> dict[str, int]:
 
 
 def add_exited_usage(grants: dict[str, GrantUsage], ended: Iterable[Chain]) -> None:
-    """Adds the usage of exited processes to their grants."""
     for chain in ended:
         if grant := grant_of(chain.last.identity.account):
             usage = grants.setdefault(grant, GrantUsage())
@@ -113,12 +112,11 @@ class GrantAuditor:
 
     def __init__(self) -> None:
         self._open: dict[str, GrantUsage] = {}
-        self._incomplete: set[str] = set()
+        self._incomplete: set[str] = set()  # Grants that may have spent more than is recorded.
         self.ended = 0
 
     @property
     def open_count(self) -> int:
-        """The number of open grants."""
         return sum(usage.granted is not None for usage in self._open.values())
 
     def add_segment(

@@ -110,11 +110,7 @@ class SegmentEvents:
             )
 
     def check_end(self) -> None:
-        """Checks that a sealed segment has no trailing unsigned events.
-
-        Raises:
-            BadReceipt: MX1614 if it does.
-        """
+        """Raises `BadReceipt` (MX1614) if a sealed segment has trailing unsigned events."""
         if self._file is not None and self._file.read(1):
             raise BadReceipt(f"{self._what}: unsigned events after the last batch", code="MX1614")
 

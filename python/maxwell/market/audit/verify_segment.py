@@ -67,11 +67,7 @@ class LedgerSnapshot(msgspec.Struct, frozen=True):
     gpu_minted: int = 0
 
     def check_follows(self, before: LedgerSnapshot) -> None:
-        """Checks that credits were conserved since an earlier snapshot.
-
-        Raises:
-            BadReceipt: MX1612 if they were not.
-        """
+        """Raises `BadReceipt` (MX1612) unless credits were conserved since an earlier snapshot."""
         if self.unaccounted != before.unaccounted:
             _raise_not_conserved(
                 self.what, "burned credits without a receipt", self.unaccounted, before.unaccounted

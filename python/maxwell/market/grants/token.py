@@ -82,7 +82,6 @@ class Grant(msgspec.Struct, frozen=True):
     mint: str
     """The issuer's public key, in hex."""
     holder: str
-    """The name of the holder that the grant was issued to."""
     blocks: tuple[Block, ...]
 
     @property
@@ -243,9 +242,6 @@ class Token:
     Args:
         mint: the expected issuer's public key; None trusts the issuer named in the token.
 
-    Attributes:
-        grant: the token's parsed contents.
-
     Raises:
         GrantError: MX1620 if the token is malformed, tampered with or from another issuer.
     """
@@ -300,7 +296,6 @@ class Token:
         """Checks that the grant authorizes running a workload.
 
         Args:
-            now_s: the current Unix time.
             module: the Wasm module's digest; None for a command.
 
         Raises:
@@ -439,11 +434,7 @@ def _invalid_amount(name: str) -> GrantError:
 
 
 def read_modules(texts: Sequence[str]) -> tuple[str, ...]:
-    """Validates user-supplied module digests.
-
-    Raises:
-        ConfigError: MX1006 if a digest is malformed or there are more than `MODULES_MAX`.
-    """
+    """Returns a user's module digests, or raises MX1006 if they are malformed or too many."""
     for text in texts:
         if _DIGEST.fullmatch(text) is None:
             raise ConfigError(

@@ -44,7 +44,6 @@ def encode(value: Encodable) -> bytes:
 
 
 def encode_sign1(parts: Sequence[Encodable]) -> bytes:
-    """Encodes an array with tag 18 (COSE_Sign1)."""
     return bytes([0xC0 | SIGN1_TAG]) + cbor2.dumps(list(parts))
 
 
@@ -75,7 +74,7 @@ def decode_first(data: bytes | memoryview, start: int, *, what: str) -> tuple[Va
 
 
 class _Reader:
-    """A recursive CBOR decoder that tracks its offset in the input."""
+    """A recursive decoder. Each item begins with its *major* type, and a value or a length."""
 
     def __init__(self, data: bytes | memoryview, start: int, what: str) -> None:
         self._data = data

@@ -137,7 +137,6 @@ class Seal(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_segment_header(value: Value, *, what: str) -> SegmentHeader:
-    """Parses the segment header of an opening statement."""
     fields = _map(value, what)
     return SegmentHeader(
         number=unsigned(fields, 0, what=what),
@@ -152,7 +151,6 @@ def read_segment_header(value: Value, *, what: str) -> SegmentHeader:
 
 
 def read_batch_state(value: Value, *, what: str) -> BatchState:
-    """Parses the event log position and ledger totals of a batch."""
     fields = _map(value, what)
     books = None
     if 2 in fields:
@@ -167,7 +165,6 @@ def read_batch_state(value: Value, *, what: str) -> BatchState:
 
 
 def read_seal(payload: bytes, *, what: str) -> Seal:
-    """Parses the CBOR payload of the signed record that closes an audit log segment."""
     fields = _map(decode(payload, what=what), what)
     check_version(fields.get(0), what=what)
     if fields.get(1) != SEAL or not isinstance(fields.get(9), bool):

@@ -100,7 +100,6 @@ class NodeReceiptWriter:
     statement (the seal).
 
     Args:
-        signer: signs with the node's key.
         position: the log position from the previous boot; updated in place.
         chain_rows: the receipt state of processes that were live in the previous boot.
         rows: the table that persists per-process receipt state.
@@ -136,7 +135,6 @@ class NodeReceiptWriter:
         return not self._pending
 
     def has_chain(self, process: int) -> bool:
-        """Returns whether the process has an open receipt chain."""
         return process in self._chains
 
     def last(self, process: int) -> Receipt | None:

@@ -94,7 +94,6 @@ class Receipt(msgspec.Struct, frozen=True, kw_only=True):
         return value if isinstance(value, int) else 0
 
     def credits(self, name: str) -> int:
-        """Returns a field of the `credits` component."""
         return self.value(CREDITS.key, CREDITS.key_of(name))
 
     def energy(self, name: str) -> int:
@@ -186,11 +185,7 @@ def _decode_components(fields: dict[int, Value], what: str) -> ReceiptValues:
 
 
 def check_sums(receipt: Receipt, *, what: str) -> None:
-    """Checks that a receipt's credit and energy totals are internally consistent.
-
-    Raises:
-        BadReceipt: MX1600 if they are not.
-    """
+    """Raises `BadReceipt` (MX1600) unless a receipt's credit and energy totals are consistent."""
     paid_in = sum(receipt.credits(name) for name in PAID_IN)
     paid_out = sum(receipt.credits(name) for name in PAID_OUT)
     if paid_in != paid_out:
@@ -234,11 +229,7 @@ def check_monotonic(before: Receipt, after: Receipt, *, what: str) -> None:
 
 
 def check_version(value: Value, *, what: str) -> None:
-    """Checks the format version (key 0) of a receipt or statement.
-
-    Raises:
-        BadReceipt: MX1602 if it is not an unsigned integer, MX1603 if it is not `VERSION`.
-    """
+    """Raises `BadReceipt` for a version (key 0) that is invalid (MX1602) or unknown (MX1603)."""
     if not _is_unsigned(value):
         raise BadReceipt(f"{what}: missing or invalid format version", code="MX1602")
     if value != VERSION:

@@ -140,7 +140,7 @@ class LogDigests(NamedTuple):
     transcript: LogDigest
     calls: LogDigest
     is_flushed: bool = True
-    """If not, it has only output, which a power failure may lose or cut short."""
+    """If not, only `output` is stored, and a power failure may lose that log or cut it short."""
 
     @property
     def logs(self) -> tuple[LogDigest, LogDigest, LogDigest]:

@@ -111,7 +111,6 @@ def read_standalone(data: bytes, *, what: str) -> Receipt:
 
 
 def is_standalone(data: bytes) -> bool:
-    """Returns whether `data` is a standalone receipt rather than a full receipt file."""
     return data[:17].endswith(MAGIC.encode())
 
 

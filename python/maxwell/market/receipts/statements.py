@@ -203,7 +203,6 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_opening(payload: bytes, *, what: str) -> Opening:
-    """Parses the CBOR payload of a receipt file's signed header, which holds the run parameters."""
     fields = statement_fields(payload, OPENING, what)
     return Opening(
         public_key=byte_string(fields, 2, what=what, size=KEY_BYTES),
@@ -221,7 +220,6 @@ def read_opening(payload: bytes, *, what: str) -> Opening:
 
 
 def read_batch(payload: bytes, *, what: str) -> Batch:
-    """Parses the CBOR payload of the signed statement that covers a batch of receipts."""
     fields = statement_fields(payload, BATCH, what)
     return Batch(
         run_id=byte_string(fields, 2, what=what, size=HASH_BYTES),
@@ -235,7 +233,6 @@ def read_batch(payload: bytes, *, what: str) -> Batch:
 
 
 def read_summary(payload: bytes, *, what: str) -> Summary:
-    """Parses the CBOR payload of a run's signed summary."""
     fields = statement_fields(payload, SUMMARY, what)
     events = fields.get(19)
     return Summary(

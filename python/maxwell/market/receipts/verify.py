@@ -252,7 +252,6 @@ def _read_batch(payload: bytes, what: str, state: VerifiedState) -> Batch:
 
 
 def _chain_error(chain: Chain | None, receipt: Receipt, run_id: bytes) -> str | None:
-    """Returns why a receipt does not continue its chain, or None if it does."""
     count = 0 if chain is None else chain.count
     if receipt.number > count:
         return f"receipt {count} is missing"

@@ -47,6 +47,7 @@ _COMPARISONS: Final[dict[Binary, Callable[[Term, Term], bool]]] = {
     Binary.STRICT_NE: operator.ne,
 }
 type _Facts = dict[str, dict[tuple[Term, ...], int]]
+"""The truth value of each fact, by its name and then by its terms."""
 type _Bindings = dict[str, Term]
 
 
