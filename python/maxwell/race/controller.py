@@ -53,8 +53,6 @@ class RaceController:
     """Schedules the trials of one race.
 
     Args:
-        config: the validated race.
-        node: the node that runs the trials.
         account: the open account that pays.
         footprint: the race's account and job names.
         slots: the maximum number of trials that run at once.
@@ -163,7 +161,11 @@ class RaceController:
     # Turns.
 
     async def _assign_turns(self) -> None:
-        """Replaces completed turns, and pauses or stops the trials that did not get another."""
+        """Replaces completed turns, and pauses or stops the trials that did not get another.
+
+        A turn is a task in `_turns`. Those of resident trials begin first, then the other trials
+        are paused or stopped, and only after that do new and restarted trials start.
+        """
         completed = [number for number, task in self._turns.items() if task.done()]
         for number in completed:
             self._turns.pop(number).result()

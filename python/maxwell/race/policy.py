@@ -21,6 +21,9 @@ The scores are:
 
 A further slot runs a trial that scores at least as a new one would, or within ln 10 of the best
 running trial.
+
+A trial moves from `_queued` to `_live`, and may pass once through `_stopped` back to `_live`. Its
+`position` counts the values of its current run, and its `earlier_reports` those before a restart.
 """
 
 from __future__ import annotations
@@ -138,7 +141,6 @@ class Policy:
 
     @property
     def has_queued(self) -> bool:
-        """Whether some trial has not started yet."""
         return bool(self._queued)
 
     def record(self, turn: Turn, effort_uj: int, values: Sequence[float] = ()) -> None:
@@ -250,7 +252,7 @@ class Policy:
         return self._turn(choice, "explore")
 
     def _due(self, waiting: Sequence[int]) -> int | None:
-        """Returns a trial that has to run whatever its score, if there is one."""
+        """Returns a trial that must run whatever its score: it is untested, slow or neglected."""
         for number in waiting:
             progress = self._trials[number]
             if number in self._live and not self._is_silent(progress):

@@ -96,7 +96,7 @@ async def recover(node: AsyncNode, race: SavedRace) -> str | None:
 
 
 def _bill_judges(race: SavedRace, attempt: Started, jobs: list[Process]) -> None:
-    """Saves the cost of a judged attempt's jobs, of which the first is a judge."""
+    """Saves the cost of a judged attempt: its command, the judge before that, and later judges."""
     name = attempt.trial.name
     own = sorted((job for job in jobs if job.name in (name, f"{name}-judge")), key=lambda j: j.pid)
     if attempt.trial.judge is None or not own:

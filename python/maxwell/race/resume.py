@@ -49,6 +49,9 @@ class History:
 def plan_resume(config: RaceConfig, race: SavedRace) -> tuple[RaceConfig, History]:
     """Returns the settings that continue `race`. Earlier trials keep their names.
 
+    `specs` has the trials by number, in starting order. A saved trial is kept if it is no longer
+    listed. If it has finished unscored, only its judge runs. `_runs_again` decides for the rest.
+
     Raises:
         ConfigError: MX1070 if `config` describes a different race.
     """

@@ -1,4 +1,8 @@
-"""Saves a race in its run directory, and loads it again."""
+"""Saves a race in its run directory, and loads it again.
+
+`race.json` is a periodic snapshot. The journal has every event: an attempt is `Started`, has values
+`Reported` and is `Ended`. `SavedRace` replays it, and adds what only the snapshot knows.
+"""
 
 from __future__ import annotations
 
@@ -76,7 +80,6 @@ class SavedRace:
         self._apply(entry)
 
     def read_values(self, output: Iterable[tuple[int, bytes]]) -> list[float | None]:
-        """Returns the values in a trial's output."""
         reader = MetricReader(compile_pattern(self.result.pattern, what="race.json"), 1)
         for stream, data in output:
             reader.feed(stream, data)
@@ -173,7 +176,6 @@ class RaceStore:
 
 
 def output_sizes(directory: RunDirectory, name: str) -> tuple[int, int]:
-    """Returns the sizes of a trial's stdout and stderr files."""
     files = (directory.output_file(name, stream) for stream in STREAMS)
     stdout, stderr = (file.stat().st_size if file.exists() else 0 for file in files)
     return stdout, stderr

@@ -1,4 +1,8 @@
-"""One trial of a live race: its job, its judge and the values that they report."""
+"""One trial of a live race: its job, its judge and the values that they report.
+
+In a turn, the controller repeats `run`, `watch` and `take_progress`, and at times `run_judge`.
+Between turns it may `pause` or `stop` the trial. After `reset`, the next `run` submits a new job.
+"""
 
 from __future__ import annotations
 
