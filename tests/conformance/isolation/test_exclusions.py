@@ -41,9 +41,8 @@ def check(done, work):
 def test_carried_command(shared_deployment, work):
     submit = ("submit", "--node", shared_deployment("cluster").home.state, "--wait", "--carry")
     check(cli(*submit, "--confine", "--input", "script", *JOB, cwd=work), work)
-    shell(work, "rm -r r")
-    assert "'a.key'" in cli(*submit, "--input", "script", *JOB, cwd=work).err
-    assert shell(work, "cat a.key; git -C r config core.fsmonitor") == "hosttouch ran\n"
+    shell(work, "rm -r r seen")
+    check(cli(*submit, "--input", "script", *JOB, cwd=work), work)
     (work / ".maxwellignore").unlink()
     assert "--exclude /target" in cli(*submit, "--input", "script", *JOB, cwd=work).err
 
