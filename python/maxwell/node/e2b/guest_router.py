@@ -149,34 +149,34 @@ class GuestRouter:
             raise E2bError(HTTPStatus.FORBIDDEN, "missing or invalid E2B-Traffic-Access-Token")
 
     async def _serve(self, request: Request, sandbox: Sandbox, port: int) -> ASGIApp:
-        target = request.method, request.scope["path"]
-        is_probe = port == GUEST_PORT and target == ("GET", "/health")
+        method, path = request.method, request.scope["path"]
+        is_probe = port == GUEST_PORT and (method, path) == ("GET", "/health")
         await require_running(sandbox, may_resume=not is_probe)
-        if target[1] != f"{_FILESYSTEM}CreateWatcher":  # No client waits for that one's call.
+        if path != f"{_FILESYSTEM}CreateWatcher":  # Its call into the VM outlives the request.
             # A stream without a time limit, such as a server's output, would prevent every pause.
-            is_finite = target[1] not in self._streaming or "connect-timeout-ms" in request.headers
+            is_finite = path not in self._streaming or "connect-timeout-ms" in request.headers
             sandbox = self._timeouts.guard(sandbox, may_resume=is_finite)
         call = GuestRequest(request, sandbox)
         if port == INTERPRETER_PORT:
             connection = await connect_interpreter(sandbox)
-            return PortProxy(sandbox, port, connection, runs_code=target[1] == "/execute")
+            return PortProxy(sandbox, port, connection, runs_code=path == "/execute")
         if port != GUEST_PORT:
             return PortProxy(sandbox, port, await await_port(sandbox, port))
-        if "proto" in request.headers.get("content-type", "") and target[1] != "/files":
+        if "proto" in request.headers.get("content-type", "") and path != "/files":
             raise unsupported("Protocol Buffers messages", "use Connect's JSON encoding")
-        match target:
+        match method, path:
             case "GET", "/health":
                 return Response(status_code=HTTPStatus.NO_CONTENT)
             case "GET", "/files":
                 return await file_transfer.download(call)
             case "POST", "/files":
                 return await file_transfer.upload(call)
-            case "POST", path if path in self._unary:
+            case "POST", _ if path in self._unary:
                 return json_response(await self._unary[path](call))
-            case "POST", path if path in self._streaming:
+            case "POST", _ if path in self._streaming:
                 messages = await self._streaming[path](call)
                 return MessageStream(messages, partial(self._explain, sandbox.id))
-            case method, path:
+            case _:
                 raise unsupported(f"{method} {path[:200]} in a sandbox")
 
     async def _explain(self, sandbox_id: str, cause: Exception) -> E2bError:
