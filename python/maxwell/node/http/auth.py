@@ -86,7 +86,7 @@ class TokenAuthMiddleware:
             return None  # `GrantAuthMiddleware` validates grants.
         is_page = scope["path"] == "/" and scope["method"] == "GET"
         if is_page:
-            offered = _token_of(scope["query_string"])
+            offered = parse_qs(scope["query_string"].decode("latin-1")).get("token", [""])[0]
             if _constant_time_equals(offered, token):
                 return _log_in(token, scope)
             if not offered and _is_browser(headers):
@@ -134,7 +134,3 @@ def _log_in(token: str, scope: Scope) -> Response:
     query = parse_qsl(scope["query_string"].decode("latin-1"))
     view = urlencode([pair for pair in query if pair[0] != "token"])
     return login_response(_browser_key(token, scope), f"/?{view}" if view else "/")
-
-
-def _token_of(query: bytes) -> str:
-    return parse_qs(query.decode("latin-1")).get("token", [""])[0]
