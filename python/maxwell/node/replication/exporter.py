@@ -122,7 +122,8 @@ class LedgerExporter:
             changed = self._changed.pop(table, {})
             for key in changed:
                 if exported := self._exported[table].pop(key, None):
-                    rows[exported[0]].setdefault(exported[1], b"")  # Unless `_convert` refills it.
+                    home, replica_key = exported
+                    rows[home].setdefault(replica_key, b"")  # Deleted, unless `_convert` sets it.
             self._convert(table, changed, rows)
         self._tasks.add_changes(rows)
         before, self._leased = self._leased, self._leases()
@@ -165,8 +166,9 @@ class LedgerExporter:
     ) -> None:
         for key, value in stored.items():
             if value is not None and (row := self._converters[table](key, value)):
-                self._exported[table][key] = row[:2]
-                rows[row[0]][row[1]] = encode(row[2])
+                home, replica_key, replica_value = row
+                self._exported[table][key] = home, replica_key
+                rows[home][replica_key] = encode(replica_value)
 
     def _leases(self) -> dict[tuple[str, str], bytes]:
         """Returns the rows of what running jobs have drawn or reserved, which no table stores."""
