@@ -144,7 +144,8 @@ class ClusterRewardService:
 
     def _verify(self, request: rpc.VerifyResults) -> rpc.Verdicts:
         key, state = self._job_state(request)
-        if state.verified[0] != request.batch:
+        last_id, verdicts = state.verified
+        if last_id != request.batch:
             resolver = self._rewards[request.reward].resolver
             deadline_s = self._engine.clock.source.monotonic_s() + VERIFY_BUDGET_S
             consumed = results = bits_q32 = 0
@@ -157,13 +158,15 @@ class ClusterRewardService:
                 if stream in resolver.streams and (verdict := resolver.judge(key, line)).accepted:
                     results += 1
                     bits_q32 += 0 if verdict.worth is None else verdict.worth.bits_q32
-            state.verified = request.batch, rpc.Verdicts(consumed, results, bits_q32)
-        return state.verified[1]
+            verdicts = rpc.Verdicts(consumed, results, bits_q32)
+            state.verified = request.batch, verdicts
+        return verdicts
 
     def _pay(self, request: rpc.PayResults) -> rpc.Verdicts:
         _, state = self._job_state(request)
-        if state.paid[0] == request.batch:
-            return state.paid[1]
+        last_id, last_answer = state.paid
+        if last_id == request.batch:
+            return last_answer
         config = self._rewards[request.reward].config
         escrow = self._ledger.free_balance(config.sponsor)
         results = min(request.verdicts.results, self._info(request.reward).payable)

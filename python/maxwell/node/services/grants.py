@@ -453,7 +453,8 @@ class GrantManager:
                 "grant not found on this node",
                 hint="select the issuing node with --node or MAXWELL_NODE",
             )
-        why = self._ledger.grants.invalid_reason(self._nearest(grant), self._now_s)
+        innermost = next(name for name in reversed(grant.accounts) if name in self._ledger.grants)
+        why = self._ledger.grants.invalid_reason(innermost, self._now_s)
         if why:
             raise GrantError(f"grant {why}", hint="ask the issuer for a new grant")
         return grant
@@ -619,10 +620,6 @@ class GrantManager:
         for index in missing:
             grants.open(grant.accounts[index], _allowance(grant, index))
         return [grant.accounts[index] for index in missing]
-
-    def _nearest(self, grant: Grant) -> str:
-        """Returns the account of the token's innermost grant or sub-grant that is in the ledger."""
-        return next(name for name in reversed(grant.accounts) if name in self._ledger.grants)
 
     # Expiry.
 

@@ -115,14 +115,10 @@ class LocalStarts:
             while self._gate.is_due(batch) and self._try_start(batch):
                 starts += 1
                 if starts == STARTS_PER_POLL_MAX or self._judged_bytes > _JUDGED_BYTES_PER_POLL_MAX:
-                    self._move_to_back(batch)
+                    if batches.pop(batch.name, None) is not None:
+                        batches[batch.name] = batch  # It goes last, so as not to starve the others.
                     self.needs_poll = True
                     return
-
-    def _move_to_back(self, batch: ActiveBatch) -> None:
-        """Keeps a batch from starving the others."""
-        if self._registry.active.pop(batch.name, None) is not None:
-            self._registry.active[batch.name] = batch
 
     def _try_start(self, batch: ActiveBatch) -> bool:
         """Starts a batch's next job, or records why it has to wait and returns False."""
