@@ -83,7 +83,6 @@ class CommitStats(msgspec.Struct):
     rows: int = 0
     commit_ns: int = 0
     """Total time spent in commits."""
-    slowest_ns: int = 0
     by_ms: dict[int, int] = {}
     """Histogram of commit latency in milliseconds, rounded up to a power of two."""
 
@@ -535,7 +534,6 @@ class Store:
         stats.commits += 1
         stats.rows += rows
         stats.commit_ns += took_ns
-        stats.slowest_ns = max(stats.slowest_ns, took_ns)
         bound_ms = 1 << max(0, (took_ns - 1) // 1_000_000).bit_length()
         stats.by_ms[bound_ms] = stats.by_ms.get(bound_ms, 0) + 1
 

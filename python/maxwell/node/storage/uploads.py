@@ -387,7 +387,9 @@ class UploadStore:
         Recently used files stay protected, because this node may not have seen their job yet.
         """
         with _locked(self.directory):
-            recent = self._recent()
+            age_s = read_clock(self.directory.parent, self.clock).age_s
+            uploads = self._directories()
+            recent = {one.name for one in uploads if age_s(one.stat().st_mtime) <= RETENTION_S}
             for marker in self._pins.glob("*"):
                 if marker.name not in needed and marker.name not in recent:
                     marker.unlink(missing_ok=True)
@@ -453,11 +455,6 @@ class UploadStore:
     def _directories(self) -> Generator[os.DirEntry[str]]:
         with suppress(FileNotFoundError), os.scandir(self.directory) as entries:
             yield from (entry for entry in entries if DIGEST.fullmatch(entry.name))
-
-    def _recent(self) -> set[str]:
-        """Returns the digests of the files that were requested within `RETENTION_S`."""
-        age_s = read_clock(self.directory.parent, self.clock).age_s
-        return {d.name for d in self._directories() if age_s(d.stat().st_mtime) <= RETENTION_S}
 
     def _scan(self) -> dict[str, int]:
         """Returns the size of every stored file, by its digest or else its path."""
