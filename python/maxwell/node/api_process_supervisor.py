@@ -209,10 +209,7 @@ class ApiProcess:
 
     @property
     def needs_restart(self) -> bool:
-        """Whether the API process has disconnected and is due for a restart.
-
-        A restart is due no sooner than `RESTART_DELAY_S` after the previous start.
-        """
+        """Whether the API process has disconnected and is due for a restart."""
         return (
             not self.channel.is_open
             and self._clock.monotonic_s() - self._started_s >= RESTART_DELAY_S

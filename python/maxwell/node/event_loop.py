@@ -3,6 +3,10 @@
 One loop owns all state. It waits for cells, the API process, compile results and the end of the
 epoch; an idle node runs no epochs. Each iteration commits state before sending messages to cells or
 clients.
+
+A *full* step polls everything, and ends the epoch if that is due. If only the gateway or the
+supervisors woke the loop, a *shortcut* serves just that source. Messages to the API process are
+held until one is urgent, the epoch ends or the node is idle, and then follow the commit.
 """
 
 from __future__ import annotations
@@ -80,7 +84,8 @@ class DaemonLoop:
         self._was_idle = self.services.idle.is_idle
         if (calls := self.engine.model_calls) is not None:
             is_eager = self._was_idle or calls.scheduler.awaits_settlements
-            calls.gateway_process.set_patient(not is_eager)  # If so, only urgent messages wake it.
+            # A patient gateway wakes the loop only for urgent messages. The epoch polls the rest.
+            calls.gateway_process.set_patient(not is_eager)
         self._needs_poll = self.services.batches.starts.needs_poll
         if self._needs_poll:
             return 0
@@ -136,7 +141,7 @@ class DaemonLoop:
             return False
         if self._needs_poll or self._was_idle or self._clock.monotonic_ns() >= self._next_epoch_ns:
             return False
-        if not self.services.group_kill_guard.wait_s():
+        if not self.services.group_kill_guard.wait_s():  # Its check is due, in a full step.
             return False
         if calls.scheduler.has_stopping_jobs:  # Their driver ends them when it is polled.
             return False
@@ -169,7 +174,7 @@ class DaemonLoop:
         return True
 
     def drain_without_batches(self) -> None:
-        """Like `drain`, but first kills all work, so that no job or key stays in the state."""
+        """Like `drain`, for a run's private node. It first kills all work, so none is resumed."""
         self.services.batches.gate.quiesce()
         self.services.batches.control.kill_all(_INTERRUPTED)
         now_ns = self._clock.monotonic_ns()
@@ -183,7 +188,11 @@ class DaemonLoop:
             replies.skip()
 
     def drain(self) -> None:
-        """Begins or continues a graceful shutdown. Call it before each further step."""
+        """Begins or continues a graceful shutdown. Call it before each further step.
+
+        Batches first *quiesce*: they start no more jobs, and the running ones get time to end. Then
+        the other jobs are told to stop, and `is_drained` waits for them and for model replies.
+        """
         if self._drain_deadline_ns is None and self.services.batches.gate.quiesce():
             has_vms = any(entry.vm for entry in self.engine.processes)
             timeout_ns = VM_DRAIN_TIMEOUT_NS if has_vms else DRAIN_TIMEOUT_NS

@@ -50,7 +50,6 @@ if TYPE_CHECKING:
     from maxwell.records.segments import RetentionPolicy
 
 PROCESSES_MAX: Final = 10_000
-"""Maximum number of concurrent processes."""
 OPENING_S: Final = 60
 """A new node's initial balance, in seconds of income, so that it can run jobs immediately."""
 
@@ -175,11 +174,7 @@ class Daemon:
             loop.shut_down()
 
     def boot(self, stack: ExitStack, base: Path) -> DaemonLoop:
-        """Recovers the previous boot and assembles the node; `stack` receives its cleanup.
-
-        Raises:
-            MaxwellError: startup failed.
-        """
+        """Recovers the previous boot and assembles the node; `stack` receives its cleanup."""
         fleet, host = self._fleet(base), self._host
         startup = open_and_recover(
             stack,
@@ -291,7 +286,7 @@ class Daemon:
 def _leave_replies_to_workers(
     loop: DaemonLoop, error_type: type[BaseException] | None, *_: object
 ) -> None:
-    """After an error, nothing more is committed. So the workers go on as they do after a kill."""
+    """After an error, which ends all commits, lets gateway workers finish as after a crash."""
     if error_type is not None and (calls := loop.engine.model_calls) is not None:
         calls.gateway_process.workers.abandon()
 
