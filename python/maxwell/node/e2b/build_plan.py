@@ -1,8 +1,11 @@
 """Turns the steps of a build request into commands, and into the settings of the template.
 
-A build's keys and ports must stay out of its files. Harnesses save the initial environment of a RUN
-step, `/proc/$$/environ`, as that of the image, and set it for every later command. By then, the
-variables of the build's sandbox are out of date.
+`Settings.apply` takes the steps in order, tracks their variables, user and directory, and returns
+an `Action` for each step that needs a command.
+
+Some clients save a RUN step's initial environment, `/proc/$$/environ`, in the image, and set it for
+every later command. By then, the keys and ports of the build's gateway and proxy are out of date.
+So `step_command` starts the step's shell without those variables, and exports them afterwards.
 """
 
 from __future__ import annotations
@@ -158,7 +161,7 @@ class Settings:
         if not (fewest <= len(step.args) <= most and all(step.args[:fewest])):
             raise invalid(f"{kind}: missing or unexpected arguments")
         first, second, third, fourth = [*step.args, "", "", ""][:4]
-        if kind == "RUN":
+        if kind == "RUN":  # Its arguments are the script and the user.
             action = self.shell(first, second)
             return action._replace(command=step_command(first, action.env))
         if kind == "COPY":
@@ -212,7 +215,7 @@ class Settings:
             name, (colon, operator, other) = match[1] or match[2], match.groups()[2:]
             value = known.get(name, "")
             is_set = bool(value) if colon else name in known
-            if operator and is_set == (operator == "+"):
+            if operator and is_set == (operator == "+"):  # `+` uses TEXT if set, and `-` if unset.
                 return _VARIABLE.sub(value_of, other)
             if (room := room - len(value)) < 0:
                 raise invalid(f"the variables are larger than {ENV_BYTES_MAX >> 10} KiB")

@@ -76,8 +76,6 @@ class _Task(NamedTuple):
 
 
 class _Work(NamedTuple):
-    """The state of a running build."""
-
     build: Build
     caller: Caller
     images: TemplateImages
@@ -90,7 +88,7 @@ class _Work(NamedTuple):
         parts = [_FORMAT_VERSION, self.base.digest, [x.hex_digest for x in self.layers], inputs]
         return hashlib.sha256(msgspec.json.encode(parts, order="sorted")).hexdigest()
 
-    def group_key(self, group: list[_Task]) -> str:
+    def group_key(self, group: list[_Task]) -> str:  # The cache key of one of `_groups`.
         return self.key([task.action for task in group] if group[1:] else group[0].action)
 
     def new_path(self) -> Path:
@@ -112,7 +110,7 @@ class Builder:
         self._slots, self._names = WorkSlots(), NamedLocks()
 
     async def run(self, build: Build, caller: Caller, definition: Definition) -> None:
-        """Returns once the template has its names; raises `E2bError` or `MaxwellError`."""
+        """Holds the base image while `_build` works; raises `E2bError` or `MaxwellError`."""
         async with AsyncExitStack() as stack:
             stack.push_async_callback(in_background, trim_cache)
             # Harnesses request the same template many times at once.
@@ -130,7 +128,7 @@ class Builder:
                 images = self._templates.images_of(caller.grant_id, origin, build.progress)
                 await self._build(_Work(build, caller, images, base, directory, []), definition)
             image = await self._templates.lease(f"{build.name.id}:{build.id}", caller)
-            if image and image.is_cached and origin is None:
+            if image and image.is_cached and origin is None:  # It must never be evicted.
                 await in_background(keep_image, image)
 
     async def _base(self, build: Build, definition: Definition) -> Image:
@@ -146,10 +144,12 @@ class Builder:
     async def _build(self, work: _Work, definition: Definition) -> None:
         """Gives the template's names to an image, with as little work as possible.
 
-        First it adds the layers that are cached or need no VM, which leaves the other `tasks`. If
-        none remains, an equal image may get the names. Otherwise a sandbox runs those tasks and
-        tries the start command, as far as needed, and a new image is stored. With `boots`, either
-        image is booted before it gets its names. `metadata` changes with each layer that is added.
+        1. The leading layers that are cached or need no VM are added to `work.layers`.
+        2. If no task remains and an equal image exists, that image gets the names.
+        3. Otherwise a sandbox runs any remaining tasks and the start command, and an image is made.
+
+        With `boots`, the image is booted once before it is named, so that its first sandbox starts
+        fast. `metadata` is a function because its key includes the layers that have been added.
         """
         build = work.build
         settings, tasks = _plan(work, definition)
@@ -368,7 +368,10 @@ class _NeedsVmError(Exception):
 def run_on_host(
     base: Path, layers: Sequence[Layer], actions: Sequence[Action], directory: Path
 ) -> list[Layer] | None:
-    """Returns a layer for each new working directory, or None if the actions need a VM. Blocks."""
+    """Carries out USER and WORKDIR steps by reading the image, which saves starting a VM. Blocks.
+
+    Returns a layer for each new working directory, or None if the actions need a VM after all.
+    """
     added: list[Layer] = []
     with open_image(base) as content:
         tree = LayeredTree(Inodes(content), (layer.path for layer in layers))
@@ -376,7 +379,7 @@ def run_on_host(
             passwd, group = _read(tree, "/etc/passwd"), _read(tree, "/etc/group")
             accounts = with_sandbox_user(passwd, group)
             for action in actions:
-                *workdir, user = action.command[3:]
+                *workdir, user = action.command[3:]  # A USER step has no directory.
                 if not all(user.split(":")):
                     return None
                 owner = resolve_user(user, *accounts)

@@ -1,4 +1,9 @@
-"""Tracks the builds of this API process, with their states and logs."""
+"""Tracks the builds of this API process, with their states and logs.
+
+A build is `waiting` from `request` until `start`, then `building`, and last `ready` or `error`.
+The image cache may evict a template, but keeps its *recipe*, the inputs of its build. A request for
+that template then *restores* it by building it again, and concurrent requests share that build.
+"""
 
 from __future__ import annotations
 
@@ -136,7 +141,7 @@ class Builds:
     def start(
         self, build: Build, caller: Caller, definition: Definition, client: Caller | None = None
     ) -> None:
-        """Starts a build as `caller`, maybe for another `client`. A repeat has no effect."""
+        """Starts a build once, with `caller`'s authority. `client`, if another, waits for it."""
         if build.status == "waiting":
             build.status = "building"
             spawn(self._tasks, self._run(build, caller, definition, client or caller))
@@ -148,7 +153,7 @@ class Builds:
             self._retire(build)
 
     async def restore_briefly(self, text: str, caller: Caller) -> None:
-        """Leases a template, and first builds it again if it was evicted; raises `E2bError`."""
+        """Restores a template if needed, and keeps it from eviction; raises `E2bError`."""
         try:
             await asyncio.wait_for(self._restore(text, caller), BUILD_WAIT_S)
         except TimeoutError:

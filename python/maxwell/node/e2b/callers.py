@@ -1,4 +1,9 @@
-"""Identifies the client of a control request by its API key."""
+"""Identifies the client of a control request by its API key.
+
+A key belongs to the operator, to a *tenant* who holds a grant, or to one running job of either. A
+job is *trusted* if it could read its submitter's key anyway. A sandbox belongs to the job that
+created it. One that `stays` outlives that job, and has no owner until another job takes it over.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +60,7 @@ class Caller(NamedTuple):
             return False
         if self.job is None or self.owns(sandbox):
             return True
-        is_sought = by_metadata or sandbox.settings.stays
+        is_sought = by_metadata or sandbox.settings.stays  # A trusted job may find ownerless ones.
         return self.job.is_trusted and is_sought and not sandbox.settings.owner
 
     async def require_active_grant(self) -> None:
@@ -76,7 +81,7 @@ class Callers:
     ) -> None:
         self._app, self._token, self._engine, self._ask_peers = app, token, engine, ask_peers
         self._clock = engine.clock
-        self._peer_keys: dict[str, tuple[str, float]] = {}
+        self._peer_keys: dict[str, tuple[str, float]] = {}  # Each key's grant, and its expiry here.
         self._asking = asyncio.Lock()
 
     async def of(self, request: Request) -> Caller:
@@ -93,7 +98,7 @@ class Callers:
                 f"missing or invalid API key; use the one in the node's {E2B_ENV_FILE}, or from "
                 "`maxwell grant e2b`",
             )
-        if not grant:
+        if not grant:  # The operator's key has an empty grant.
             return Caller(NodeCalls(self._app), job=job)
         from maxwell.market.grants.token import read_grant
 

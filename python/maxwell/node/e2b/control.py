@@ -73,11 +73,7 @@ class _Connect(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class SandboxControl:
-    """The handlers of `/sandboxes`.
-
-    Attributes:
-        routes: the method, path and handler of each.
-    """
+    """The handlers of `/sandboxes`."""
 
     def __init__(
         self,
@@ -154,7 +150,7 @@ class SandboxControl:
         record, settings = sandbox.record, sandbox.settings
         allowed, denied = settings.network.allow_out, settings.network.deny_out
         is_open = "*" in settings.allow_hosts and {ALL_TRAFFIC, "*"}.isdisjoint(denied)
-        if not (denied or is_open):
+        if not (denied or is_open):  # E2B states an allowlist as exceptions to denying everything.
             allowed, denied = [re.sub(r":\d+$", "", h) for h in settings.allow_hosts], [ALL_TRAFFIC]
         network = {
             "allowOut": allowed,
@@ -208,7 +204,7 @@ class SandboxControl:
             raise unsupported(_NO_MEMORY)
         sandbox = await _find(request, caller)
         await sandbox.node.ask(api.Process, "POST", f"{sandbox.path}/pause")
-        if sandbox.is_paused:
+        if sandbox.is_paused:  # This is its state from before the request.
             raise E2bError(HTTPStatus.CONFLICT, f"sandbox {sandbox.id} is already paused")
         return Response(status_code=HTTPStatus.NO_CONTENT)
 

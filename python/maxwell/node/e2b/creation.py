@@ -1,4 +1,9 @@
-"""Starts a sandbox's job, and waits until it can run commands."""
+"""Starts a sandbox's job, and waits until it can run commands.
+
+A sandbox's ID derives from the request's retry key, so repeats of a request wait for one sandbox.
+If they all disconnect before any has received the ID, nobody could use it, so it is killed. Until
+it is ready, it has a timeout for starting, which the client's own then replaces.
+"""
 
 from __future__ import annotations
 
@@ -83,9 +88,7 @@ class SandboxFactory:
         retry_key: str = "",
         departure: asyncio.Future[Message] | None = None,
     ) -> Sandbox:
-        """Returns a sandbox that is ready. Requests with the same `retry_key` get the same one.
-
-        `departure` completes when the client leaves. The last one to leave kills the sandbox.
+        """Returns a sandbox that is ready. `departure` completes when the client disconnects.
 
         Raises:
             E2bError: it was not created, or has been killed.
@@ -104,7 +107,7 @@ class SandboxFactory:
                 preparation.cancel()
                 await self._leave(sandbox)
                 raise E2bError(HTTPStatus.REQUEST_TIMEOUT, _CLIENT_LEFT)
-        self._waiters.pop(sandbox.id, None)
+        self._waiters.pop(sandbox.id, None)  # This client gets an answer, so others may leave.
         try:
             await preparation
             on_timeout = "pause" if body.auto_pause else "kill"
@@ -127,7 +130,8 @@ class SandboxFactory:
             ended = await exit_of(caller.node, name)
             if ended is None or ended.outcome != "killed":
                 raise
-            return await self._submit(caller, body, template, seed + b"\0")  # The client is back.
+            # This key's sandbox was killed, as when its client left. Derive the next ID.
+            return await self._submit(caller, body, template, seed + b"\0")
         if submission.sandbox and submission.sandbox.labels == sandbox.settings.labels:
             self._waiters[name] = 0  # It has this request's token, so it is new.
         return sandbox

@@ -165,6 +165,7 @@ def select(request: Mapping[str, str], size_bytes: int, modified_ns: int) -> Sel
     headers = {"accept-ranges": "bytes", "etag": tag, "last-modified": date}
 
     def is_unchanged(tags_header: str, date_header: str, *tags: str) -> bool | None:
+        """Tests the client's entity tags, or else its date. Returns None if it sent neither."""
         if tags_header in request:
             return any(x.strip() in {"*", *tags} for x in request[tags_header].split(","))
         with suppress(ValueError, OverflowError, IndexError):
@@ -216,7 +217,7 @@ async def download(call: GuestRequest) -> Response:
     }
     status, headers, span = await _selection(call, query)
     headers |= _DOWNLOAD_HEADERS
-    if span is not None and not span:
+    if span is not None and not span:  # An empty range means a response without a body.
         return Response(status_code=status, headers=headers)
     content = await sandbox.node.open("GET", f"{sandbox.path}/files/data", query=query)
 

@@ -1,6 +1,9 @@
 """Routes and authorizes the requests that go into a sandbox.
 
 They carry the sandbox's token and no API key, so they use the operator's authority on the node API.
+
+The port selects who answers. This process itself serves `GUEST_PORT`: commands, files and watchers.
+`INTERPRETER_PORT` goes to the code interpreter in the VM, and any other to the user's own server.
 """
 
 from __future__ import annotations
@@ -63,7 +66,7 @@ class GuestRouter:
     def __init__(self, node: NodeCalls, settings: E2bSettings, clock: Clock) -> None:
         self._node, self._settings, self._clock = node, settings, clock
         self._timeouts = TimeoutWatch()
-        self._signers: dict[tuple[str, int], Sandbox] = {}
+        self._signers: dict[tuple[str, int], Sandbox] = {}  # Caches tokens, which listings omit.
         watches = WatchService()
         self._unary = {_PROCESS + name: method for name, method in processes.METHODS.items()}
         self._streaming = {_PROCESS + name: method for name, method in processes.STREAMS.items()}
@@ -95,7 +98,7 @@ class GuestRouter:
         return json_response(error.connect_error(), error.status)
 
     async def route_signed(self, request: Request) -> ASGIApp:
-        """Serves a signed file URL, which does not name its sandbox unless its host does."""
+        """Serves a signed file URL that names no sandbox, by trying the token of each."""
         signers: dict[tuple[str, int], Sandbox] = {}
         for listed in await list_sandboxes(self._node):
             key = listed.id, listed.record.started_unix_ms

@@ -109,7 +109,11 @@ async def _connect(call: GuestRequest) -> AsyncGenerator[object]:
 async def _follow(
     sandbox: Sandbox, request: ExecRequest, timeout_s: float
 ) -> AsyncGenerator[object]:
-    """Yields a command's events, and kills it if its client is still there at `timeout_s`."""
+    """Yields a command's events, and kills it if its client is still there at `timeout_s`.
+
+    A client that leaves earlier leaves the command running. Output that precedes the process ID is
+    the agent's `complaint` that it could not start the command.
+    """
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + timeout_s if timeout_s else None
     pid, has_terminal, complaint = 0, False, b""

@@ -63,11 +63,7 @@ class _OldTags(msgspec.Struct, frozen=True):
 
 
 class TemplateControl:
-    """The handlers of `/templates`.
-
-    Attributes:
-        routes: the method, path and handler of each.
-    """
+    """The handlers of `/templates`. A client requests a build, uploads, starts it and polls."""
 
     def __init__(self, templates: TemplateStore, builds: Builds, uploads: BuildUploads) -> None:
         self._templates, self._builds, self._uploads = templates, builds, uploads
@@ -222,7 +218,7 @@ class TemplateControl:
         raise not_found(text)
 
     async def _usable_versions(self, name: TemplateName, caller: Caller) -> dict[str, Image]:
-        """Adds the operator's tags to those of a tenant, and leases the images."""
+        """Returns the caller's and the operator's images by tag, and keeps them from eviction."""
         shared = await self._templates.versions(name._replace(grant_id="")) if name.grant_id else {}
         versions, leases = shared | await self._templates.versions(name), self._templates.leases
         return {tag: image for tag, image in versions.items() if await leases.take(caller, image)}

@@ -1,4 +1,8 @@
-"""Finds the image behind a template's name, and decides who may change it."""
+"""Finds the image behind a template's name, and decides who may change it.
+
+*Built-in* templates are built on first use. An image that `is_cached` may be evicted at any time
+unless something *holds* it. A *lease* here is such a hold on a client's behalf, not one of credits.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +55,7 @@ LEASE_S: Final = 120
 
 
 class TemplateLeases:
-    """Holds a cached template from the answer that it exists until its client starts a sandbox."""
+    """Once a client is told that a template exists, holds it until the client starts a sandbox."""
 
     def __init__(self) -> None:
         self._leases: dict[tuple[JobKey | None, str], tuple[ExitStack, asyncio.TimerHandle]] = {}
@@ -134,7 +138,7 @@ class TemplateStore:
                 message += f"; it ends with this run, so first run `maxwell image build -t {name}`"
             raise E2bError(HTTPStatus.SERVICE_UNAVAILABLE, message) from None
         config, info = image.config or ImageConfig(), image.template or TemplateInfo(name="")
-        # A build may move a template's name at any time.
+        # A build may move a template's name at any time, so only plain images go by their names.
         names = [name.removesuffix(":latest") for name in image.names if not image.template]
         return Template(
             text if text in names else next(iter(names), image.digest),

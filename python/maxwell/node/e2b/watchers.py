@@ -98,7 +98,7 @@ class _Watcher:
         except Exception as error:
             self._error = self._error or as_e2b_error(error)
         self._lines.close()
-        await asyncio.sleep(FAILED_KEPT_S)
+        await asyncio.sleep(FAILED_KEPT_S)  # The end of this task deletes the watcher.
 
 
 class WatchService:

@@ -1,4 +1,4 @@
-"""Starts a kernel, and relays its output and events.
+"""Starts a *kernel*, the process that runs a client's code, and relays its output and events.
 
 A request is one line of JSON. The kernel answers with one line for each event, the first as soon
 as it can be interrupted, and then an empty line. Its standard output and error are pipes, so that
@@ -45,7 +45,7 @@ class KernelProcess:
             stdout, stdout_writer = _pipe(ours, theirs)
             stderr, stderr_writer = _pipe(ours, theirs)
             exited = ExitStack()
-            self._exited, _ = _pipe(ours, exited)
+            self._exited, _ = _pipe(ours, exited)  # Readable once `_watch` has seen the exit.
             ours.push(exited)
             self._process = subprocess.Popen(  # noqa: S603
                 [sys.executable, _PROGRAM, str(requests), str(events)],
@@ -70,7 +70,11 @@ class KernelProcess:
     def execute(
         self, request: dict[str, object], stream: EventStream, is_awaited: Callable[[], bool]
     ) -> bool:
-        """Runs a request, and interrupts it if the client leaves. False means the kernel ended."""
+        """Relays a request's events, and returns False if the kernel has ended instead.
+
+        Once the client `has_left` and the code `has_started`, SIGINT is sent at intervals until the
+        code stops. `is_awaited` says whether another execution is waiting for this kernel.
+        """
         if not self._send(json.dumps(request).encode() + b"\n"):
             self._drain_output(stream)
             return False
@@ -95,7 +99,7 @@ class KernelProcess:
                 for line in self._read_events():
                     has_started = True
                     self._drain_output(stream)
-                    if not line:
+                    if not line:  # The request is complete.
                         return True
                     stream.send_line(line)
             elif self._exited in ready:
