@@ -3,6 +3,9 @@
 Forwards HTTP requests to the engine over an RPC channel and exits when the channel closes. The Unix
 socket admits only the node's owner; the loopback and remote listeners require a token, except
 for the readiness check.
+
+`serve` starts a server for each listener. A request passes its listener's authentication, then
+`GrantAuthMiddleware` and `JobAliasMiddleware`, before `App` routes it to one of the `Handlers`.
 """
 
 from __future__ import annotations
@@ -100,10 +103,7 @@ class ApiProcessConfig(msgspec.Struct, frozen=True):
 
 
 class App:
-    """The ASGI application: routes requests and converts exceptions to error responses.
-
-    `extra_routes` adds routes to the standard ones.
-    """
+    """The ASGI application: routes requests and converts exceptions to error responses."""
 
     def __init__(self, handlers: Handlers, extra_routes: Sequence[Route] = ()) -> None:
         served = [Route(r.path, getattr(handlers, r.name), methods=[r.method]) for r in ROUTES]
@@ -138,7 +138,6 @@ class ClusterService(NamedTuple):
     """The application and background task of a cluster-enabled API process."""
 
     app: ASGIApp
-    """Serves client requests."""
     run: Coroutine[None, None, None]
     """The membership task, which must run until shutdown."""
     grant_router: GrantRouter | None = None
@@ -279,8 +278,6 @@ class _Server(uvicorn.Server):
 
 
 class _RemoteServer(_Server):
-    """The HTTP server for remote clients."""
-
     def __init__(
         self,
         app: ASGIApp,
@@ -338,10 +335,7 @@ async def _serve_keys(app: ModelKeyApp, port: KeyPort, engine: EngineClient) -> 
 async def serve(
     setup: ApiProcessConfig, token: ReloadingToken, join_cluster: JoinCluster | None = None
 ) -> None:
-    """Serves HTTP until the engine closes the channel. TCP clients must authenticate.
-
-    `join_cluster` is None for a standalone node.
-    """
+    """Serves HTTP until the engine closes the channel. TCP clients must authenticate."""
     link = socket.socket(fileno=setup.link)
     engine = EngineClient(
         RpcChannel(link, cast("type[EngineMessage]", EngineMessage)), SYSTEM_CLOCK

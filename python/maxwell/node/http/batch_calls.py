@@ -138,7 +138,7 @@ class BatchCalls:
     async def _tasks(self, *, must_read: bool) -> AsyncGenerator[Task]:
         """Yields the tasks that can be read; the caller counts them.
 
-        With `must_read`, an error breaks the response, whose end would mean that the batch is over.
+        With `must_read`, errors propagate, as a follower takes a clean end for that of the batch.
         """
         decoder = TaskDecoder()
         try:
@@ -174,6 +174,8 @@ class BatchCalls:
     ) -> tuple[list[tuple[str, str]], list[CallGap]]:
         """Returns the owner and the query of each of a task's logs, and a gap if some are gone.
 
+        `result.pids` has the process of each ended attempt. The latest job's are dropped from
+        `earlier`, because one request with `all=1` reads them, including any that still runs.
         If the batch `has_refusals`, even a task whose result counts no call may have some to list.
         """
         result, name = task.result, member_name(self._name, task.index)

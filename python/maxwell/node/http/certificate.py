@@ -112,7 +112,6 @@ class ReloadingTlsContext:
         return None
 
     def _stat_files(self) -> list[tuple[int, int]]:
-        """Returns the inode and modification time of each file, for change detection."""
         stamps: list[tuple[int, int]] = []
         for path in (self._certificate.path, self._certificate.key):
             with suppress(OSError):
@@ -134,7 +133,6 @@ def _no_password() -> str:
 
 
 def _check(certificate: Certificate, hint: str) -> None:
-    """Raises `ConfigError` (MX1000) if OpenSSL cannot load the certificate."""
     try:
         _context(certificate)
     except ssl.SSLError as error:

@@ -1,4 +1,9 @@
-"""The API process's RPC client for the engine, with event subscriptions."""
+"""The API process's RPC client for the engine, with event subscriptions.
+
+Responses and events arrive in order on one channel. A response runs the callback of its request's
+ID. An event wakes the *watches* of its process, and is queued for each *feed*, a client that
+follows the whole node. Watches are registered while a message is handled, so none misses the next.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +69,6 @@ class ProcessWatch:
         self._woken = asyncio.Event()
 
     def wake(self) -> None:
-        """Signals that the process wrote output or exited."""
         self._woken.set()
 
     async def wait_for_update(self) -> None:
@@ -100,7 +104,6 @@ class EventQueue:
         self._woken = asyncio.Event()
 
     def end(self) -> None:
-        """Marks the end of the event stream."""
         self._is_closed = True
         self._woken.set()
 
@@ -161,7 +164,7 @@ class EngineClient:
         self._waiting: dict[asyncio.Future[Result], None] = {}
         self._watches: dict[int, dict[ProcessWatch, None]] = {}
         self._expected: dict[str, ProcessWatch | None] = {}
-        """Watches for submissions in flight, by process name."""
+        """The names that `submit` has sent. Each gets its watch from the event `submitted`."""
         self._feeds: dict[EventQueue, None] = {}
         self._encode = msgspec.json.Encoder().encode
         self._will_flush = False
@@ -188,11 +191,7 @@ class EngineClient:
         return await self._request(operation, kind, lambda _: None)
 
     async def submit(self, operation: Submit) -> ProcessWatch:
-        """Submits one named process and returns a watch that receives all of the process's events.
-
-        Raises:
-            MaxwellError: the submission was rejected.
-        """
+        """Submits one named process like `request`, and returns a watch on all of its events."""
         name = operation.processes[0].name
         self._expected[name] = None
         try:
@@ -313,7 +312,6 @@ class EngineClient:
         return result
 
     def _update_sampling(self, feed: EventQueue, *, on: bool) -> None:
-        """Enables sampling for the first subscriber and disables it after the last leaves."""
         others = any(other.samples for other in self._feeds if other is not feed)
         if feed.samples and not others:
             self._notify(SetSampling(on=on))
@@ -406,5 +404,4 @@ class EngineClient:
 
 
 def engine_stopped_error() -> NodeError:
-    """Returns the error for requests interrupted by the engine stopping."""
     return NodeError("the node has stopped", hint="start it with `maxwell up`")

@@ -59,7 +59,7 @@ _IS_TERMINAL: Final = 1 << 31
 _TIMED_OUT: Final = 2
 _USER_LENGTH_MAX: Final = 256
 _PROBE: Final = encode(Kind.START, 2)
-"""The agent ignores this. One from before OPTIONS fails with `_PROBE_FAILURE`, and runs nothing."""
+"""Agents ignore this, but one too old for OPTIONS fails with `_PROBE_FAILURE` and runs nothing."""
 _PROBE_FAILURE: Final = b'maxwell: cannot run "": '
 
 
@@ -94,13 +94,13 @@ class ExecConnection:
         self._job, self._user = job, user
         self._output: deque[tuple[int, bytearray]] = deque()
         self._output_bytes = 0
-        self._credit_bytes = WINDOW_BYTES
+        self._credit_bytes = WINDOW_BYTES  # The input that may be sent before the next CREDIT.
         self._is_closed = False
         self._was_reset = False
         self._error: MaxwellError | None = None
         self._readable = asyncio.Event()
         self._writable = asyncio.Event()
-        self._drained = asyncio.Event()
+        self._drained = asyncio.Event()  # Lets `_receive` go on once `read` has emptied `_output`.
         self._receiving = asyncio.create_task(self._receive(reader))
         self._send(command)
 
@@ -194,7 +194,7 @@ class ExecConnection:
 
     def _accept(self, frame: Frame) -> bool:
         """Applies a frame, and returns whether it is valid."""
-        kind, stream, payload = frame
+        kind, stream, payload = frame  # `stream` is a pid in STARTED, and a reason in REFUSED.
         if self.exit_code is not None:
             return False
         is_probing, self._is_probing = self._is_probing, False

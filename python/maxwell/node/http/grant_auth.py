@@ -71,7 +71,7 @@ def grant_of(headers: Headers) -> str:
     """Returns the grant token in the `Authorization` header, or an empty string."""
     text = headers.get("authorization", "")
     token = text[len(_BEARER) :].strip() if text.lower().startswith(_BEARER) else ""
-    return token if len(token) > TOKEN_LENGTH_MAX else ""
+    return token if len(token) > TOKEN_LENGTH_MAX else ""  # A shorter one is the node's own token.
 
 
 class GrantAuthMiddleware:
@@ -128,7 +128,7 @@ class GrantAuthMiddleware:
         async def rewrite(message: Message) -> None:
             nonlocal is_job_output
             if message["type"] == "http.response.start":
-                is_output = scope["path"].split("/")[4:5] in _UNMODIFIED_RESPONSES
+                is_output = scope["path"].split("/")[4:5] in _UNMODIFIED_RESPONSES  # After NAME/.
                 is_job_output = is_output and message["status"] == HTTPStatus.OK
                 del MutableHeaders(scope=message)["content-length"]
             elif not is_job_output:
@@ -180,7 +180,6 @@ def is_tenant() -> bool:
 
 
 def is_operator_with_grant() -> bool:
-    """Returns whether the node's owner sent the current request with a grant."""
     return bool(REQUEST_GRANT.get()) and not _IS_GRANT_ONLY.get()
 
 

@@ -1,4 +1,9 @@
-"""HTTP handlers that translate API requests into engine requests. A cluster subclasses them."""
+"""HTTP handlers that translate API requests into engine requests.
+
+Most validate the request, send one message to the engine and encode its answer. A cluster
+subclasses `Handlers`, which is why some methods here do little or ignore an argument. `_for_client`
+is one of these hooks. `REQUEST_GRANT` has the client's grant token, and is empty for the operator.
+"""
 
 from __future__ import annotations
 
@@ -205,7 +210,6 @@ class Handlers:
         return await self._process_response(messages.GetProcess(_name(request), with_token=True))
 
     async def wait(self, request: Request) -> Response:
-        """Responds with a process's final status once it has exited."""
         watch = await self._engine.watch(_name(request))
         if watch.has_ended and watch.process.restart != "on-failure":
             return json_response(self._for_client(watch.process))
@@ -219,7 +223,7 @@ class Handlers:
         return Response(result.text, headers={"content-type": TEXT_TYPE})
 
     async def logs(self, request: Request) -> Response:
-        """Streams a process's log."""
+        """Streams a log. It seeks a missing attempt in the job's batch, then in earlier jobs."""
         query = LogQuery(request.query_params)
         if query.task:
             source = await self._open_task_logs(_name(request), query)
@@ -244,7 +248,6 @@ class Handlers:
         return await transcript_response(request, self.logs, self._logs)
 
     async def tasks(self, request: Request) -> Response:
-        """Streams a batch's table."""
         query = _query(request, "tasks")
         is_csv, only = query.flag("csv"), query.number("task")
         outputs = is_csv or query.flag("outputs")
@@ -288,7 +291,7 @@ class Handlers:
         return msgspec.json.decode(text, type=api.Submission)
 
     async def _changed_env(self, retry: api.Submission) -> tuple[str, ...] | None:
-        """Returns `Submit.changed_env`. The engine cannot compare an encrypted submission."""
+        """Returns the variables that a retry changes. The engine cannot compare encrypted ones."""
         process = retry.process or {}
         if not (retry.is_retry and process.get("judge")):
             return ()
@@ -391,6 +394,7 @@ class Handlers:
         batch = status.batch
         has_stopped = status.outcome and batch and (batch.has_unfinished or batch.has_judge_files)
         lacks_grant = grant_of(status.account) and not REQUEST_GRANT.get()
+        # The next run is a new submission, which for a grant's batch needs that grant's token.
         if has_stopped and not lacks_grant and not query.flag("only_unpause"):
             status = await self._resume_batch(name)
         return json_response(self._for_client(status))
@@ -463,7 +467,6 @@ class Handlers:
         )
 
     async def history(self, request: Request) -> Response:
-        """Returns recent price and power samples."""
         return json_response(list(self._history.samples))
 
     async def accounts(self, request: Request) -> Response:
@@ -545,7 +548,6 @@ class Handlers:
         return await price_list.reset_prices()
 
     async def events(self, request: Request) -> Response:
-        """Streams events as newline-delimited JSON."""
         query = _query(request, "events")
         feed = EventQueue(samples=query.flag("samples"), pauses=query.flag("pauses"))
         self._engine.subscribe(feed)
@@ -557,7 +559,6 @@ class Handlers:
         return read_feed(feed)
 
     async def metrics(self, request: Request) -> Response:
-        """Returns metrics in the Prometheus text format."""
         from maxwell.views.node_metrics import metrics_text
 
         snapshot = await self._engine.request(messages.GetMetrics(), MetricsSnapshot)
@@ -587,7 +588,6 @@ class Handlers:
             await self._engine.request(messages.ListGrants(), messages.GrantList)
 
     async def _process_response(self, operation: messages.Operation) -> Response:
-        """Sends an engine request and responds with the resulting process status."""
         found = (await self._engine.request(operation, messages.ProcessList)).processes[0]
         return json_response(self._for_client(found))
 

@@ -110,7 +110,7 @@ class InternalRequest:
         except Exception as error:
             self._error = error
         finally:
-            self._error = self._error or EOFError()
+            self._error = self._error or EOFError()  # Even on success: no message can follow.
             self._notify()
 
     async def _receive(self) -> Message:

@@ -136,7 +136,6 @@ class JobAccess:
 
 
 def not_ready_error(name: str) -> NodeError:
-    """Returns the error for a job that is still waiting to run after `START_TIMEOUT_S`."""
     return NodeError(
         f"process {name!r} is not ready after {START_TIMEOUT_S} s",
         code="MX2005",

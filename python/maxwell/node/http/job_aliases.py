@@ -5,6 +5,9 @@ never mistake a tenant's job for one of the operator's.
 
 A request is first served under its own name. If that job is unknown, the 404 is held back, and the
 request is replayed under the full name that the alias resolves to.
+
+A grant's job has the *full* name `NAME@GRANT_ID`, and the *short* name `NAME`. A short name is
+*taken*, and so is no alias, if the operator has a job of that name or a batch that reserves it.
 """
 
 from __future__ import annotations
@@ -127,7 +130,7 @@ class JobAliasMiddleware:
             or await self._get(scope, f"processes/{alias}", b"")
         ):
             return []
-        if name != alias:
+        if name != alias:  # The alias has a suffix, which selects among the grants.
             grants = await self._list(scope, "grants", b"", list[api.Grant])
             held = {grant.id for grant in grants if grant.holder == tenant}
             ids = ((process, grant_id_of(process.name)) for process in found)

@@ -1,4 +1,8 @@
-"""Runs commands inside jobs for HTTP clients, and streams their output as events."""
+"""Runs commands inside jobs for HTTP clients, and streams their output as events.
+
+Each open stream is an `ExecSession`, whose random ID later requests use to send input. A *detached*
+command outlives its stream, so requests can also reach it by its process ID, or `attach` to it.
+"""
 
 from __future__ import annotations
 
@@ -125,7 +129,8 @@ class ExecSession:
         self._decoders = {s: getincrementaldecoder("utf-8")("replace") for s in (STDOUT, STDERR)}
         self._has_timed_out = False
         self._is_writing = False
-        # As in docker, a terminal without input does not receive Ctrl-D.
+        # The input is closed after `first_input`, unless the client will send more (`stdin`) or
+        # only attaches. As in docker, a terminal without input does not receive Ctrl-D.
         closes = not body.stdin and (not body.tty or (bool(first_input) and not body.detach))
         closes &= body.attach is None
         self._first_write = asyncio.create_task(self._write(first_input, closes=closes))

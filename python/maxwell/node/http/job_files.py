@@ -116,7 +116,6 @@ class FileService:
 
 
 def _target(request: Request, route: str) -> tuple[Query, str, _Actor]:
-    """Returns a request's parameters, its path and its user."""
     query = Query(route, request.query_params)
     actor = _Actor(query.string("user") or "", query.string("owner") or "")
     return query, _anchored(path_parameter(request), actor), actor

@@ -30,7 +30,6 @@ class Listeners:
 
     Attributes:
         loopback: the plain HTTP listener on loopback.
-        remote: the listener for remote clients.
         allows_plain_http: whether the remote listener shares the web UI's port and therefore
             accepts plain HTTP from loopback.
     """

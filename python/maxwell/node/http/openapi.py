@@ -51,7 +51,6 @@ _COMMON_ERRORS: Final = {401: "Missing or invalid token", 500: "Internal server 
 
 
 def openapi_document() -> dict[str, object]:
-    """Returns the OpenAPI 3.1 document."""
     kinds: list[object] = [api.Error]
     for route in ROUTES:
         kinds += _records(route.response) + _records(route.body)
@@ -112,7 +111,6 @@ def _describe_fields(properties: dict[str, dict[str, object]], record: type) -> 
 
 
 def _operation(route: Route, schemas: dict[str, dict[str, object]]) -> dict[str, object]:
-    """Returns the OpenAPI operation object for a route."""
     response: dict[str, object] = {"description": route.text}
     if isinstance(route.response, JsonLines):
         kinds = [schemas[repr(kind)] for kind in route.response.kinds]

@@ -158,7 +158,7 @@ async def read_submission(body: Submission, uploads: UploadStore) -> Submit:
         request = await asyncio.to_thread(_with_checked_judges, request, tasks)
     if not (tasks or body.is_retry) and any(process.escalate for process in request.processes):
         raise ConfigError("escalate: requires tasks", code="MX1009", hint="pass --tasks FILE")
-    if not any(process.is_template for process in request.processes):
+    if not any(process.is_template for process in request.processes):  # It has no batch.
         return replace(request, is_retry=body.is_retry)
     return replace(
         request,
@@ -198,7 +198,7 @@ def _with_checked_judges(request: Submit, tasks: TaskTemplate | None) -> Submit:
     from maxwell.batch.directories.shared_files import check_no_earlier_work
     from maxwell.batch.judged_submission import check_judged_job
 
-    jobs = (process for process in request.processes if process.index <= 1)
+    jobs = (process for process in request.processes if process.index <= 1)  # One copy of each.
     found = [text for job in jobs for text in check_judged_job(job, tasks)]
     if tasks is not None:
         check_no_earlier_work(request.processes[0], tasks)
@@ -280,6 +280,7 @@ def _check_directory(body: Submission) -> None:
 
 
 def _read_with_files(body: Submission, uploads: UploadStore) -> Submit:
+    """`body.files` maps file names to uploads, and `body.inputs` guest paths to those names."""
     if max(len(body.files), len(body.inputs)) > FILES_MAX:
         raise ConfigError(f"files: too many entries (maximum {FILES_MAX:,})", code="MX1006")
     files = {name: uploads.link_as(digest, name) for name, digest in body.files.items()}
@@ -418,7 +419,6 @@ def _with_masks(process: ProcessConfig, names: list[str]) -> ProcessConfig:
 
 
 def _ignored_keys(tables: Mapping[str, object]) -> tuple[str, ...]:
-    """Returns a warning that a submitted fleet file's `[node]` settings, if any, are ignored."""
     keys = cast("Mapping[str, object]", tables.get("node", {}))
     if not keys:
         return ()
@@ -605,7 +605,6 @@ def read_daily_limit(text: str | None) -> int | None:
 
 
 def _scaled(key: str, value: float | Decimal, scale: int, *, maximum: int, minimum: int = 0) -> int:
-    """Returns `round(value * scale)`; raises `ConfigError` if outside `minimum` to `maximum`."""
     scaled = round(value * scale)
     if not minimum <= scaled <= maximum:
         raise ConfigError(
