@@ -1,4 +1,8 @@
-"""A non-blocking message channel: length-prefixed MessagePack over a socket."""
+"""A non-blocking message channel: length-prefixed MessagePack over a socket.
+
+The engine's messages pass from `put` to `_held`, by `release` to `_outgoing`, and by `flush` to the
+socket. The API process holds nothing. It receives with `read`, and the engine with `take`.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +36,6 @@ class RpcChannel[T]:
     """One end of a message channel over a socket pair.
 
     Args:
-        sock: the local socket.
         kind: the type of incoming messages.
         holds: whether to hold outgoing messages until `release`, so that the engine can commit its
             state first.
@@ -66,7 +69,6 @@ class RpcChannel[T]:
 
     @property
     def wants_write(self) -> bool:
-        """Whether queued data is ready to send."""
         return bool(self._outgoing)
 
     @property
@@ -94,7 +96,6 @@ class RpcChannel[T]:
         return True
 
     def release(self) -> None:
-        """Moves held messages to the send queue."""
         self.has_urgent = False
         if self._outgoing:
             self._outgoing += self._held
@@ -125,7 +126,7 @@ class RpcChannel[T]:
     def take(self) -> Iterator[T]:
         """Yields received messages until their responses would congest the channel.
 
-        A later call yields the rest. Messages that were already held may wait indefinitely.
+        A later call yields the rest. Responses held earlier do not count, as they may wait forever.
         """
         self._untaken += self.read()
         bytes_max = CONGESTED_BYTES + len(self._held)

@@ -114,7 +114,6 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     id: str
     processes: tuple[ProcessConfig, ...]
     accounts: tuple[AccountConfig, ...] = ()
-    """Accounts defined by the submission."""
     sponsors: tuple[SponsorConfig, ...] = ()
     offers: tuple[SubmittedReward, ...] = ()
     folder: str = "/"
@@ -136,7 +135,6 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     supersedes: str = ""
     """The name of an exited process of the operator that this grant's job takes over."""
     models: tuple[ModelConfig, ...] = ()
-    """Models defined by the submission."""
     checkpoint: str = ""
     """A checkpoint directory from which the only process, a VM, resumes.
 
