@@ -2,6 +2,9 @@
 
 Each table has a converter, which gives a stored row its home and its key, `FIELD/NAME`, and strips
 `@HOME` from account names. In a set of changes, an empty value is a deletion.
+
+Commits collect rows in `_changed`, and `take_changes` converts them. The order of `_converters`
+matters: a batch's cursor, active tasks and total find their home through its exported template.
 """
 
 from __future__ import annotations
@@ -112,7 +115,7 @@ class LedgerExporter:
             table.on_commit = partial(self._on_commit, table)
             self._convert(table, table.load(), rows)
         rows[home] |= self._tasks.snapshot(home)
-        self._income_due_s = 0.0  # The replica may get this balance.
+        self._income_due_s = 0.0  # The replica may get this balance, so the next must not wait.
         return rows[home] | {key: row for (of, key), row in self._leases().items() if of == home}
 
     def take_changes(self) -> dict[str, Rows]:
@@ -171,7 +174,7 @@ class LedgerExporter:
                 rows[home][replica_key] = encode(replica_value)
 
     def _leases(self) -> dict[tuple[str, str], bytes]:
-        """Returns the rows of what running jobs have drawn or reserved, which no table stores."""
+        """Returns `Replica.leased` and `Replica.in_flight` by home and key. No table has them."""
         drawn, calls, microusd = Counter[str](), Counter[str](), Counter[str]()
         for entry in self._engine.processes.current.values():
             if not entry.config.home_node and (lease := self._ledger.open_lease(entry.pid)):
@@ -251,7 +254,7 @@ class LedgerExporter:
     def _pinned(self, _number: int, row: ProcessRow) -> _Row:
         config = row.config
         entry = self._engine.processes.by_name.get(config.name)
-        if entry is None or entry.job.epoch or config.batch:  # It has a row or a batch.
+        if entry is None or entry.job.epoch or config.batch:  # The cluster or its batch tracks it.
             return None
         return self.home_of(config.account), f"pinned/{config.name}", _public(process_status(entry))
 

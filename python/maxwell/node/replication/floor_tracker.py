@@ -38,14 +38,15 @@ _CALLS_KEY: Final = "calls"
 
 
 class FloorTracker:
-    """Derives floors on demand. They hold whether or not unconfirmed exports have arrived.
-
-    After a restart, the ledger may be ahead of its replica, so model calls rely only on stored
-    floors. An offline node stores all. Otherwise it stores those that pinned jobs and keys use.
+    """Keeps the versions that an adopter may find, and derives two kinds of floor from them.
 
     `current` is for `OfflineGuard` to pause jobs, and `for_calls` is for admitting model calls. The
-    latter is higher by the funds that were released here: an earlier replica still shows them as
-    held, so an adopter could release and spend them too.
+    latter is higher by the funds *released* here, such as a hold that ended unspent. An earlier
+    replica still shows those as held, so an adopter could release and spend them too.
+
+    After a restart, the ledger may be ahead of its replica, so floors derived from it may be too
+    low. Calls then need a floor that `_store` has saved. It saves every floor while the node is
+    offline, and otherwise only those that the calls of pinned jobs and keys have used.
     """
 
     def __init__(self, table: Table[str, dict[str, Floor]]) -> None:
@@ -56,18 +57,18 @@ class FloorTracker:
         self._replicas: list[Replica] = []
         """The last two versions that an adopter may find."""
         self._earlier = self._stored.get(SINGLETON_KEY)
-        """The floors of any older versions that it may find."""
+        """The highest floors of any versions before `_replicas` that an adopter may find."""
         self._recovered: dict[str, Floor] | None = self._stored.get(_CALLS_KEY, {})
         """The only floors that calls may use until the next confirmation; None after it."""
         self._all: dict[str, Floor] | None = None  # The cached result of `current`.
         self._used: dict[str, Floor | None] = dict(self._recovered)
-        """The floors for which calls have asked."""
+        """Caches `_derive_for_calls` for each name about which a call has asked."""
         self._kept = set(self._recovered)
-        """The names of those to store, even while the node is connected."""
+        """The names in `_used` whose floors are stored even while the node is connected."""
         self._released: dict[str, Amount] = {}
         """The funds that have become free here since the latest export."""
         self._released_before_export: dict[str, Amount] = {}
-        """Those that the latest export includes, but older versions may not."""
+        """The released funds that the latest export includes, but older versions may not."""
 
     def start(self, rows: Rows) -> None:
         """Starts from `rows` as the replica. Without rows, this node may spend nothing offline."""

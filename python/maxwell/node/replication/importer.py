@@ -5,6 +5,7 @@ balances by itself.
 
 As in `merge`, `ours` is the ledger on this node, `theirs` is the imported one, and `base` is their
 last common version. *Portable* batches continue here. *Pinned* work can run only on its own node.
+An import calls `apply` with our ledger and the merged one, then `apply_batches` and `apply_calls`.
 """
 
 from __future__ import annotations
@@ -115,7 +116,7 @@ class LedgerImporter:
             if template.is_portable and template.is_same_batch(base.batches.get(name)):
                 result = theirs.results.get(name)
                 if template.is_same_batch(theirs.batches.get(name)):
-                    # If they knew of a pause, they have either kept or ended it.
+                    # A pause that was already in `base` is theirs to keep or end.
                     if not (base.cursors[name].paused_by and ours.cursors[name].paused_by):
                         theirs.cursors[name].keep_cancellation(ours.cursors[name])
                 elif self._batches.queries.is_active(name) and not (
@@ -125,7 +126,8 @@ class LedgerImporter:
         results = theirs.results | {
             name: _lost(job, source, now) for name, job in _pinned(theirs, now).items()
         }
-        # This node knows what became of its own pinned work.
+        # A result of theirs is news if `base` lacks that job, or they have corrected it since. This
+        # keeps their report of our own pinned work as lost from replacing what really became of it.
         known = {
             (job.name, job.submitted_at)
             for job in (*_pinned(base, now).values(), *base.results.values())

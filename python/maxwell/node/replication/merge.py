@@ -1,11 +1,12 @@
 """Combines the changes that a home and its adopter made after their last common version.
 
-Spending adds up. For jobs on other nodes, a ledger has *reservations* (grants that hold their
-credits), `calls` and the `billed` part of its usage. These are acknowledged only once they are
-replicated, so those that the home alone has recorded are undone: their senders repeat them.
-
 `base` is that common version, `ours` is the ledger on this node, and `theirs` is the replica that
-it imports. The result is `ours + theirs - base`, so it is `theirs` if this node changed nothing.
+it imports. Balances and spending merge as `ours + theirs - base`: if we spent 30 of 100 credits and
+they spent 50, then 70 + 50 - 100 = 20 remain. A changed setting prevails over an unchanged one.
+
+The exception is what a ledger records for jobs on other nodes: *reservations* (grants that hold
+their credits), `calls` and the `billed` part of its usage. Those nodes repeat a request until it is
+replicated, so only `theirs` counts. What `ours` alone has is undone, or it would be paid twice.
 """
 
 from __future__ import annotations
@@ -86,7 +87,7 @@ def _is_reservation(name: str, row: GrantRow, ours: Replica) -> bool:
     return row.holder == HOLDER and not ours.allowances.get(name, Allowance()).drawn_uj
 
 
-def _higher(limit: int | None, other: int | None) -> int | None:
+def _higher(limit: int | None, other: int | None) -> int | None:  # A `limit` of None is unlimited.
     return None if limit is None else max(limit, other or 0)
 
 
@@ -189,6 +190,7 @@ def _merge_usage(merged: Replica, base: Replica, ours: Replica, theirs: Replica)
         old, old_bills = base.usage.get(key, empty), base.billed.get(key, empty)
         row = replace(ours.usage.get(key, empty), holder=labels.holder, payer=labels.payer)
         their_change = theirs.usage.get(key, old), old
+        # Add their change, and subtract the bills that only we have paid.
         for plus, minus in (their_change, (old_bills, ours.billed.get(key, old_bills))):
             if plus != minus:
                 row.add(a - b for a, b in zip(plus.counters, minus.counters, strict=True))

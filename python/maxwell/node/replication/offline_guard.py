@@ -1,7 +1,9 @@
 """Keeps jobs and model calls from spending what another node may have taken over.
 
 A node that cannot reach the cluster keeps a *share* of each of its accounts. The rest, the *floor*,
-belongs to whichever node adopts them. A job is paused once its payer is down to the floor.
+belongs to whichever node adopts them. `enforce` pauses a job once its payer is down to the floor,
+and `fits_share` tests a model call before it is sent. Both check the paying balance, each grant in
+the job's `ancestry` and the daily limit. Anything without a floor has no share, and fails the test.
 """
 
 from __future__ import annotations
@@ -74,7 +76,7 @@ class OfflineGuard:
         if not pays_energy:
             return True
         if self._accounts.is_from_submission(account) and floor_of(account) is None:
-            return energy_fits(self._ledger, floor_of, DEFAULT_ACCOUNT, 0)  # That has funded it.
+            return energy_fits(self._ledger, floor_of, DEFAULT_ACCOUNT, 0)  # The account's funder.
         return energy_fits(self._ledger, floor_of, account, added.energy_uj)
 
     def _over_share(self, offline: Collection[str]) -> dict[int, ProcessEntry]:
@@ -116,7 +118,7 @@ class OfflineGuard:
                 return True
         root, payer = ledger.grants.root_account(account), ledger.grants.payer_of(account)
         root = ledger.dollar_payers.source_of(root)  # The account whose credits it really spends.
-        credits = ledger.held(root) - ledger.held_remotely[root] + unspent[root]
+        credits = ledger.held(root) - ledger.held_remotely[root] + unspent[root]  # Yet to be spent.
         if root not in known or max(0, credits) < known[root].credits:
             return False
         for name in ledger.grants.ancestry(account):

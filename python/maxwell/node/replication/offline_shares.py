@@ -100,8 +100,9 @@ def offline_shares(
     replica: Replica, names: Collection[str] | None = None
 ) -> dict[str, OfflineShare]:
     """Returns the home's share of each account, grant and sub-grant, or of those in `names`."""
+    # `roots` collects the accounts and root grants that get `PINNED_PERCENT`.
     roots = {grant_of(account) or account for account in _pinned_accounts(replica)}
-    # The jobs of a dollar-only payer spend the credits of its funding account.
+    # A payer with `floor_credits` has only a dollar limit, and spends its funder's credits.
     grants = [replica.grants[name] for name in roots if name in replica.grants]
     roots |= {grant.payer for grant in grants if grant.floor_credits is not None}
     accounts = [replica.accounts[name] for name in roots if name in replica.accounts]

@@ -117,7 +117,6 @@ class Replica(msgspec.Struct):
 
 
 def decode_replica(rows: Rows) -> Replica:
-    """Decodes a ledger's rows."""
     fields: dict[str, dict[str, msgspec.Raw]] = {}
     for name, value in rows.items():
         field, _, key = name.partition("/")
@@ -147,7 +146,6 @@ def with_changes(replica: Replica, changes: Rows) -> Replica:
 
 
 def task_key(batch: str, index: int) -> str:
-    """Returns the key of one task's entries."""
     return f"{batch}/{index}"
 
 

@@ -118,7 +118,7 @@ class LedgerService:
         """The time of the oldest change that was exported but not confirmed."""
         self._guarded_s = 0.0  # When `poll` last checked the jobs of an offline node.
         self.next_export = 1
-        self._requested_export = self._confirmed_export = 0  # The highest number of each kind.
+        self._requested_export = self._confirmed_export = 0  # The last awaited, and last stored.
         self.is_member = False
         self._moving_until_s: dict[str, float] = {}  # By home; see `MOVE_S`.
 
@@ -149,7 +149,7 @@ class LedgerService:
         return export <= self._confirmed_export and not self.is_cut_off(job)
 
     def request_export(self, export: int) -> None:
-        """Has an export made at once, unless it has been made."""
+        """Asks the API process to take this export at once, unless it has already been asked."""
         if export > self._requested_export:
             self._requested_export = export
             self._publish(rpc.LedgerChanged(is_awaited=True))
