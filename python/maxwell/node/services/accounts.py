@@ -3,7 +3,7 @@
 An account is in one of three groups. The operator's stay open. Those that a submission created are
 closed when idle. *Adopted* ones belong to a *home* node that is down, and have a *qualified* name,
 `NAME@HOME`. Independently, a *dollar-only* account has no energy of its own: it draws on its
-default account, but leaves a *floor* of savings there.
+default account, but leaves a *floor* of savings there. Each home has its own default account.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class AccountManager:
         self._shares: dict[str, int] = {DEFAULT_ACCOUNT: 0}
         """Each account's share of its home's income; 0 for an adopted default account."""
         self._income_ppm: dict[str, int] = {}
-        """Its share of this node's income."""
+        """Each account's share of this node's income, which `_divide_income` derives."""
         self._last_used_s: dict[str, float] = {}
         """Last-use time of each account that a submission created."""
         self._checked_s = self._engine.clock.source.monotonic_s()
@@ -70,7 +70,11 @@ class AccountManager:
         self._divide_income()
 
     def _divide_income(self) -> None:
-        """Splits our default account's share equally among all homes, for their own accounts."""
+        """Splits our default account's share equally among all homes, for their own accounts.
+
+        If it is 80 % and one home is adopted, each gets 40 %. An adopted account that had a quarter
+        of its home's income then gets 10 %, and that home's default account keeps 30 %.
+        """
         defaults = [name for name in self._shares if name == _default_of(name)]
         part_ppm = self._shares[DEFAULT_ACCOUNT] // len(defaults)
         shares = self._shares | dict.fromkeys(defaults, part_ppm)
@@ -205,7 +209,6 @@ class AccountManager:
         """Atomically opens accounts, taking funds and income from the default account.
 
         Args:
-            accounts: the accounts to create.
             escrows_uj: additional balance that the default account needs for sponsor escrows.
             from_submission: whether a submission created the accounts, which then expire when idle.
 
@@ -367,7 +370,7 @@ class AccountManager:
         )
 
     def _can_draw(self, process: ProcessConfig, needed: int) -> bool:
-        """Checks a dollar-only payer's job. Returns False if a sub-grant's limit is too low."""
+        """Returns True if the payer can get `needed`, False if a sub-grant limits it, or raises."""
         name, payers = process.account, self._dollar_payers
         if process.funds_uj > BALANCE_MAX and not process.gpus:
             raise InsufficientEnergy(

@@ -89,6 +89,7 @@ class ClusterRewardService:
         return list(outbox.values())
 
     def _subscribe(self, entry: ProcessEntry) -> Sequence[str]:
+        """Forwards the output for the rewards that are verified elsewhere, and returns them."""
         names, streams = entry.config.rewards, set(entry.config.result_streams)
         if not streams:
             names = tuple(name for name in names if name in self._verified_elsewhere)

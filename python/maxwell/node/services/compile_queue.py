@@ -111,7 +111,6 @@ class CompileQueue:
         return None
 
     def take_results(self) -> list[CompileResult]:
-        """Returns the results completed since the last call."""
         completed = self._done.take()
         for one in completed:
             for admitted in one.admitted.values():

@@ -1,7 +1,8 @@
 """Loads and releases the rewards and models that submitted fleet files define.
 
 Reading files, loading models and starting verifiers are slow, so `FleetResources.load` runs in a
-compile thread. The engine loop then registers the result.
+compile thread. The engine loop then registers the result with `add_rewards` and `add_models`. A
+*model* here is a local one whose inference is proved. A submission's are a *set* with one prover.
 """
 
 from __future__ import annotations
@@ -64,7 +65,6 @@ class LoadedResources:
         self.model_dir: Path | None = None
 
     def close(self) -> None:
-        """Stops the child processes and deletes the stored models."""
         for verifier in self.verifiers.values():
             verifier.close()
         if self.models is not None:
@@ -78,7 +78,6 @@ def _is_loaded(reward: RewardConfig) -> bool:
 
 
 def needs_loading(work: Submit) -> bool:
-    """Returns whether a submission defines anything for `FleetResources.load`."""
     return bool(work.models) or any(
         o.reward.resolver not in {"prime", "regex"} for o in work.offers
     )

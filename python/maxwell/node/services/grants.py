@@ -9,6 +9,7 @@ of credits for each of some attempts on other nodes (`reservations`).
 
 A token is a chain of `blocks`, each with its ledger account in `accounts`. The first is the *root*
 grant, which the node signed. Each later one is a sub-grant, and the last pays for the bearer.
+Holders append blocks by themselves, so a sub-grant enters the ledger only when its token is used.
 """
 
 from __future__ import annotations
@@ -72,18 +73,15 @@ _NEVER_S: Final = 253_402_214_400
 ID_LENGTH_MAX: Final = 64
 """Maximum length of a grant ID; longer strings are parsed as tokens."""
 TOKEN_CACHE_SIZE: Final = 1_000
-"""Size of the cache of verified tokens."""
 CLOSE_BATCH_MAX: Final = 10
 """Maximum number of grants closed per expiry check."""
 EXPIRY_INTERVAL_S: Final = 1.0
-"""Interval between expiry checks."""
 
 
 class GrantManager:
     """Issues, authorizes, revokes and expires grants.
 
     Args:
-        accounts: the accounts that fund grants.
         state: the state directory, passed to commands so that they can submit jobs.
         processes: yields all running, pending and compiling processes.
         kill: terminates a process and prevents its restart.
@@ -180,7 +178,7 @@ class GrantManager:
             floor = self._ledger.dollar_payers.new_floor(payer)
         else:
             self._accounts.require_funds(payer, request.energy_uj)
-        # The grant gets its full duration, whether or not the date follows a recent clock step.
+        # The node's date may yet follow a recent step of the clock. The lead keeps the duration.
         lead_s = max(0, self._clock.pending_step_s())
         expires_s = int(self._now_s) + lead_s + request.lasts_s
         terms = Terms(
@@ -304,7 +302,6 @@ class GrantManager:
         self._log_event("granted", name, row.payer, allowance.energy_uj or 0)
 
     def update(self, name: str, row: GrantRow) -> None:
-        """Stores a grant's row."""
         if (before := self._active.get(name)) is not None:
             self._count_shares(before, -1)
         self._count_shares(row, 1)
@@ -472,7 +469,6 @@ class GrantManager:
         return grant
 
     def _verified_token(self, text: str) -> Token:
-        """Parses a token and verifies its signature, caching the result."""
         token = self._token_cache.get(text)
         if token is None:
             issuer = trusted_issuer(text, self.issuer, self.adopted_issuers)
@@ -624,7 +620,6 @@ class GrantManager:
     # Expiry.
 
     def poll(self) -> None:
-        """Closes expired grants, at most once every `EXPIRY_INTERVAL_S` seconds."""
         is_due = self._clock.source.monotonic_s() - self._checked_s >= EXPIRY_INTERVAL_S
         if is_due and (self._active or self._ending):
             self._expire()
@@ -638,6 +633,11 @@ class GrantManager:
         return ended
 
     def _expire(self) -> None:
+        """Takes each revoked or expired grant one step further towards its end.
+
+        Its jobs are killed first. Once none is left, `close` refunds it, and it moves from
+        `_ending` to `_ended`, so that its files are deleted. Revocations are kept until the expiry.
+        """
         self._checked_s = self._clock.source.monotonic_s()
         now_s, grants = self._now_s, self._ledger.grants
         expired = [

@@ -3,6 +3,9 @@
 The previous boot's gateway workers read their last replies, and leave the usage in files. That can
 happen before or during this boot. A call keeps its reservation until then, and for good if its
 worker has died too.
+
+A call is `_unheard` until a file has its usage, and `_heard` until `_correct` has applied that. In
+a row, `process` made the calls and `job` has the bill. They differ only for a job's sandbox.
 """
 
 from __future__ import annotations
@@ -41,7 +44,6 @@ class LateUsage:
     """Applies the files of earlier boots' workers. It does nothing once they have been applied.
 
     Args:
-        journal: logs the calls.
         directory: the directory of the files. No worker of an earlier boot can still add one.
         jobs: corrects the records of jobs.
         tasks: corrects batches.

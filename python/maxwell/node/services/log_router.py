@@ -76,7 +76,6 @@ class DaemonJournal(Journal):
     Attributes:
         calls: the logs of the processes' model calls.
         transcript_logs: their requests and replies, if they have `transcripts`.
-        find_recordings: implements `recordings`.
         vm_progress: the latest step of a VM's preparation.
     """
 
@@ -205,11 +204,9 @@ class DaemonJournal(Journal):
         _LOG.info("%s", text)
 
     def set_process_table(self, process_table: ProcessTable) -> None:
-        """Sets the process table used to map process names to log files."""
         self._process_table = process_table
 
     def output(self, t_ns: int, process: str, stream: str, data: bytes) -> None:
-        """Appends process output to its log and notifies the API process."""
         if (entry := self._find(process)) is None:
             return
         self.copy_kept_logs(entry)
@@ -224,7 +221,8 @@ class DaemonJournal(Journal):
             return
         is_answer = stream == "stdout" and entry.judge.output is None
         logged_bytes = (self._log_answer if is_answer else self._log_errors)(t_ns, entry, data)
-        entry.stdout_bytes -= len(data) - logged_bytes  # A log with fewer is damaged.
+        # Count only what was logged, because a log that is shorter than this count is damaged.
+        entry.stdout_bytes -= len(data) - logged_bytes
 
     def _log_answer(self, t_ns: int, entry: ProcessEntry, data: bytes) -> int:
         """Returns how many of the bytes the log should have."""
@@ -283,7 +281,7 @@ class DaemonJournal(Journal):
             entry.judge.answer_start = os.pread(copy.fileno(), END_BYTES_MAX, 0)
             cleanup.pop_all()
         entry.judge.output = JudgeOutput.of(entry.config)
-        # Otherwise the mark waits for the judge's first output, so that a silent job has no log.
+        # Without stderr, `JUDGE_START` waits for the judge's output, so a silent job has no log.
         if self.logs.has_stderr(entry.number):
             self._write_beside_answer(0, entry, JUDGE_START)
         return copy

@@ -51,8 +51,6 @@ _STATES: Final[tuple[ProcessState, ...]] = tuple(s for s in get_args(ProcessStat
 
 
 class _WarningCounter(logging.Handler):
-    """Counts log records at or above the handler's level."""
-
     count = 0
 
     def emit(self, record: logging.LogRecord) -> None:
@@ -86,7 +84,6 @@ class MetricsCollector:
         self._succeeded += record.outcome == "finished" and not record.exit_code
 
     def snapshot(self, node: Node, limits: list[DollarLimit]) -> MetricsSnapshot:
-        """Returns a snapshot of all metrics, including the status summary and the limits."""
         engine = self._engine
         self.usage.sample(engine.processes.drain_settled(), force=True)
         reading = engine.energy.read()
@@ -180,7 +177,6 @@ def dollar_limits(
     grants: Mapping[str, GrantRow],
     batches: Iterable[ProcessConfig],
 ) -> list[DollarLimit]:
-    """Returns the limits of those that have one."""
     return [*_accounts(ledger, accounts), *_grants(ledger, grants), *_batches(ledger, batches)]
 
 

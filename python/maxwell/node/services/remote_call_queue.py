@@ -173,14 +173,14 @@ class RemoteCallQueue(PurseOwner):
     def set_in_flight(self, held: Amount, count: int) -> None:
         """Replaces the calls that the attempt's node has sent."""
         approved = sum((call.funds.amount for call in self.calls.in_flight.values()), NOTHING)
-        # The job's own balance pays for the rest of their energy.
+        # Approved calls keep the credits that they hold here. The job's balance pays for the rest.
         credits = min(approved.energy_uj, self.held.energy_uj - self._reported.energy_uj)
         self._hold(held + Amount(credits, approved.cost_microusd) - self.held)
         self._reported, self._sent_calls = held, count
         self.calls.totals.set_external(held, count)
 
     def update(self, report: CallReport) -> None:
-        """Follows a report. An answer that it no longer asks for has arrived, or is not needed."""
+        """Ends the asks that a report has dropped, takes over its holds, and adds its new asks."""
         asks, calls = {ask.id: ask for ask in report.asks}, self.calls
         for number in [number for number in self._amounts if number not in asks]:
             if self._amounts.pop(number) is not None:
@@ -261,13 +261,13 @@ class RemoteCallQueue(PurseOwner):
         if self.calls.waiting or None in self._amounts.values() or self._is_runaway:
             return None
         lease = (most := self.lease_max(self.held)) and wanted.at_most(most)
+        # A lease includes what is already held, so it must cover the calls that were just approved.
         if lease is None or (self._amounts and not fits(self.held, astuple(lease))):
             return None
         self.set_in_flight(self._reported + lease.beyond(self.held), self._sent_calls)
         return lease
 
     def close(self) -> None:
-        """Releases all holds."""
         self.calls.drop_waiting()
         for call in list(self.calls.in_flight.values()):
             self.calls.settle(call, _CALL)

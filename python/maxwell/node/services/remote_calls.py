@@ -9,6 +9,9 @@ releases one twice.
 Reports state totals, so repeats are harmless. An attempt's sandboxes report as `SHARE/PID`, and
 its final bill includes them. If an attempt falls silent, what it holds is *written off*: charged as
 unconfirmed, with `lost_day` set in its row. A later report or bill undoes that.
+
+`report` keeps a share's stored *row* in step with its *queue*, which decides on calls and holds the
+funds. `poll` closes the queue of a silent share, and `finish` deletes both when the bill arrives.
 """
 
 from __future__ import annotations
@@ -166,14 +169,14 @@ class RemoteCallManager:
         if row != stored:
             self._note_release(stored, row.used, row.held)
             self._rows[share] = self._table[share] = replace(row, version=report.version)
-            # A lease ends with a report, a write-off or a bill, which then charges the task.
+            # Under a lease, the task is charged at first, after a write-off, and when it ends.
             is_leased = answer.lease and row.held != NOTHING
             if not is_leased or stored.lost_day is not None or not stored.version:
                 self._attribute(share, row)
         return answer
 
     def renew(self, renewals: list[Renewal]) -> set[str]:
-        """Extends the leases that a report would leave whole, and returns their shares."""
+        """Extends each lease that a full report would not reduce, and returns their shares."""
         now_s, renewed = self._clock.monotonic_s(), set[str]()
         sizes: dict[tuple[str, str], Amount | None] = {}
         for share, version in renewals:
@@ -196,7 +199,7 @@ class RemoteCallManager:
     def finish(self, share: str, payer: str, used: CallUsage | None) -> None:
         """Charges the rest of an attempt's calls. `used` is None if its node was lost."""
         job = RemoteCallsRow(payer)
-        for part in list(self._sandboxes.get(share, ())):
+        for part in list(self._sandboxes.get(share, ())):  # Each is deducted from `used`.
             row = self._rows.get(part, job)
             job = RemoteCallsRow(payer, row.batch, job=row.job)
             self.finish(part, payer, used and row.used)

@@ -163,7 +163,6 @@ def with_unique_rewards(work: Submit) -> list[ProcessConfig]:
 
 
 def with_node_prefix(fleet: FleetConfig) -> FleetConfig:
-    """Returns the configuration with `node:` prefixed to sponsor and reward names."""
     sponsors = [replace(sponsor, name=NODE_PREFIX + sponsor.name) for sponsor in fleet.sponsors]
     rewards = [
         replace(r, name=NODE_PREFIX + r.name, sponsor=NODE_PREFIX + r.sponsor)

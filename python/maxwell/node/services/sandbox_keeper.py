@@ -147,7 +147,7 @@ class SandboxKeeper:
         from maxwell.runtimes.vm.kept_disks import RETENTION_DAYS
 
         self._kept_until_s.pop(entry, None)
-        vm.is_preserved &= entry.job.kill_reason is None
+        vm.is_preserved &= entry.job.kill_reason is None  # A kill overrides a stored checkpoint.
         # E2B's sandboxes run the agent's `idle`. If any other command exits, its sandbox is done.
         is_done = status.cause in _COMMAND_CAUSES and entry.config.command[1:] != ("idle",)
         if entry.job.kill_reason is None and (
@@ -202,9 +202,9 @@ class SandboxKeeper:
         vm, status = entry.vm, entry.exit_status
         assert vm is not None
         assert status is not None
-        had_memory = bool(vm.state or vm.checkpoint)
+        had_memory = bool(vm.state or vm.checkpoint)  # It has run, in this process or before.
         is_stable = not entry.job.restarts or entry.ended_ns - entry.registered_ns >= STABLE_NS
-        is_unusable = status.cause == "restore_failed"
+        is_unusable = status.cause == "restore_failed"  # Its checkpoint could not be loaded.
         if had_memory and (is_unusable or vm.checkpoint is None or not has_manifest(vm.checkpoint)):
             _drop_memory(entry)
             entry.job = replace(entry.job, restarts=entry.job.restarts + 1)

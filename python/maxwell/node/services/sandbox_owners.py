@@ -50,9 +50,9 @@ class SandboxOwners:
         self._engine, self._persistent, self._kill = engine, persistent, kill
         self._owned: dict[ProcessEntry, None] = {}
         self._unmatched: dict[ProcessEntry, bool] = {}
-        """Those whose job is not known to run, and whether they come from the previous boot."""
+        """Sandboxes whose job has not been found, and whether each is from the previous boot."""
         self._ending: dict[ProcessEntry, bool] = {}
-        """Those whose job is over, and whether they are ready to outlive it."""
+        """Sandboxes whose job is over. True means that one may run on, or that it has paused."""
 
     def bind(self, process: ProcessConfig) -> ProcessConfig:
         """Gives a new sandbox its job's payer, hosts and providers, or raises `NodeError`."""
@@ -105,7 +105,7 @@ class SandboxOwners:
         if sandbox.owner or not sandbox.stays or (entry.calls and entry.calls.gateway.in_flight):
             return
         config = entry.config
-        if owner is None:
+        if owner is None:  # The client is the operator or a tenant, and not a job.
             is_limited = self._engine.economy.ledger.limits_dollars(config.account)
             self._assign(entry, None, may_call_models=is_limited and not config.home_account)
         elif _payer(config) == _payer(owner.config) and (
@@ -149,6 +149,7 @@ class SandboxOwners:
             config = owner.config
             is_limited = config.energy_max_uj is not None or not config.funding.is_refilled
             for entry in list(owner.sandboxes.active) if is_over(owner) else ():
+                # One that `stays` is paused if its job had limited energy or a remote payer.
                 self._end(entry, may_run=not (is_limited or config.home_account))
         for entry, is_ready in list(self._ending.items()):
             if entry.owner is not None and not entry.owner.sandboxes.are_awaited:

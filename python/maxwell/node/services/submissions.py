@@ -108,11 +108,9 @@ class SubmissionManager:
     """Validates submissions, queues their compilation and adds their processes.
 
     Args:
-        batches: receives the submitted batches.
         catalog: the resources that processes may refer to.
         resources: loads the rewards and models that submissions define.
         checkpoints: the directory of VM checkpoints.
-        journal: has the processes' logs.
         sandboxes: applies the sandboxes' timeouts.
         keeper: gives sandboxes their disks.
     """
@@ -216,7 +214,6 @@ class SubmissionManager:
         self._withheld.add(name)
 
     def is_active(self, name: str) -> bool:
-        """Returns whether a job or batch is compiling, pending or running."""
         return (
             name in self._reserved
             or name in self._engine.processes.by_name
@@ -224,15 +221,13 @@ class SubmissionManager:
         )
 
     def poll(self) -> None:
-        """Completes the submissions whose compilation has finished."""
         for compiled in self._compile_queue.take_results():
             self._complete(compiled)
 
     def submit(self, number: int, operation: messages.Submit) -> messages.Result | None:
-        """Accepts a submission. Returns the response, or None if it is deferred.
+        """Checks a submission, and returns None if `_complete` will respond to request `number`.
 
-        Raises:
-            MaxwellError: the submission is rejected.
+        A repeated `id` gets the stored result, or joins the submission that is still compiling.
         """
         if operation.id and operation.id in self._ids:
             return messages.SubmitResult(self._ids[operation.id])
@@ -386,6 +381,7 @@ class SubmissionManager:
         row = self._recovered.get(pending.previous_number or 0)
         saved = None if row is None else row.continuation
         if row is not None and saved is not None and (saved.checkpoint or row.config.sandbox):
+            # A VM that continues from the previous boot needs no preparation.
             # The driver verifies the checkpoint at the start, so a failure is reported as an exit.
             admitted = admitted_image(row.digest, AdmittedVm(saved.backend, saved.is_emulated))
             compiled = CompileResult(self._submitted, {row.config.name: admitted}, None)
@@ -432,7 +428,7 @@ class SubmissionManager:
             next_run = None
             if pending.request.is_retry:
                 next_run = self._batches.retries.plan(pending.processes[0], pending.request)
-                if next_run is None:
+                if next_run is None:  # The batch has no task to run again.
                     self._reply(pending, messages.SubmitResult([]))
                     return
                 code = self._batches.retries.next_code(pending.request, next_run)
@@ -560,7 +556,6 @@ class SubmissionManager:
             self._payers.sponsors.release(row.config.rewards)
 
     def _store_result(self, key: str, names: list[str]) -> None:
-        """Stores a submission's result under its idempotency key."""
         if not key:
             return
         self._last_id += 1

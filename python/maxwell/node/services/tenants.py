@@ -82,6 +82,7 @@ def check_tenant_capacity(
 ) -> None:
     """Checks that a VM and its grant's `active` VMs fit the limits; raises `ConfigError`."""
     grant = grant_of(process.account)
+    # Jobs with an `index` are skipped, because their batch already counts for all of its `_copies`.
     others = [p for p in active if p.is_tenant and not p.index and grant_of(p.account) == grant]
     _check_ports(node, process, others)
     disk_bytes = tenant_disk_bytes(node)

@@ -9,7 +9,7 @@ part of the next one, at the latest when the epoch ends or a client is told anyt
 
 A job whose account is on another node gets a *lease* from there: an amount that it may spend
 without asking. The cluster's copy includes the unused lease, so calls within it need no write.
-A task without limits of its own does not even need that, because its account's ledger has its bill.
+A task without limits of its own rarely needs that copy, because its account's ledger has its bill.
 """
 
 from __future__ import annotations
@@ -219,11 +219,11 @@ class Checkpoints(UsageStore):
                 self._replicate(entry)
 
     def forget(self, entry: ProcessEntry) -> None:
-        """Drops the state of an exited process."""
         self._replicas.pop(entry.number, None)
 
     def _replicate(self, entry: ProcessEntry, *, is_required: bool = False) -> None:
-        first = bool(entry.job.judged_exit) << 31  # A judge's versions follow its job's.
+        """Sends a checkpoint with the worst case, in which any unused lease counts as spent."""
+        first = bool(entry.job.judged_exit) << 31  # A judge's versions must exceed its command's.
         replica = self._replicas.setdefault(entry.number, _Replica(first))
         replica.sent += 1
         replica.due_ns = self._engine.clock.elapsed_ns + INTERVAL_NS
@@ -247,10 +247,7 @@ class Checkpoints(UsageStore):
         self._send(Checkpoint(entry.name, entry.number, replica.sent, usage, awaits_ledger))
 
     def _unreported_uj(self, entry: ProcessEntry) -> int:
-        """Returns the most energy the process could pay for after its last checkpoint.
-
-        Returns 0 if the process has no `energy_max` limit.
-        """
+        """Returns the most energy the process could pay for after its last checkpoint."""
         config = entry.config
         if config.energy_max_uj is None or not entry.job.replicates_usage:
             return 0

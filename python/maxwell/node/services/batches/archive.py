@@ -112,7 +112,6 @@ class BatchArchive:
         self._table[status.pid] = status
 
     def forget(self, name: str, *, keeps_tasks: bool = False) -> None:
-        """Discards the finished batch with this name, if there is one."""
         if (status := self.statuses.pop(name, None)) is None:
             return
         del self._table[status.pid]
@@ -121,7 +120,6 @@ class BatchArchive:
             self._tasks.forget(name)
 
     def has_task_list(self, name: str) -> bool:
-        """Returns whether a finished batch of this name was submitted with a task list."""
         status = self.statuses.get(name)
         return bool(status and status.batch and status.batch.columns)
 
@@ -132,7 +130,7 @@ class BatchArchive:
                 self._tasks.forget_rows(name)
 
     def trim_replica(self, newest: str) -> None:
-        """Leaves older lists and results to this node alone, to make room for those of a batch."""
+        """Stops replicating older batches' lists and results, to make room for `newest`'s."""
         homes = self._tasks.replicated
         if (home := homes.get(newest)) is None:
             return

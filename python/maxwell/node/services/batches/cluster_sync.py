@@ -2,6 +2,9 @@
 
 The submitter runs in the API process, and polls with `SyncBatches`. The result of a job whose node
 is lost is *provisional*: it counts at once, and a *correction* replaces it if that node returns.
+
+The submitter asks for starts by naming a cursor `position`, so a repeated request starts nothing
+twice. A batch's first *report* has its template and all active tasks, and later ones only changes.
 """
 
 from __future__ import annotations

@@ -65,7 +65,7 @@ class BatchControl:
         """Queues a validated batch, or the `next_run` of the finished batch of its name."""
         store = self._persistent.tasks
         template = self._template(config, admitted, request)
-        ended = None if next_run is None else store.record(config.name)
+        ended = None if next_run is None else store.record(config.name)  # Of its previous run.
         tasks = identified(template.tasks, config.name, (ended or template).submitted_s)
         template = replace(template, tasks=tasks)
         if next_run is not None:
@@ -104,7 +104,7 @@ class BatchControl:
         if not request.is_retry and (found := code_of(config, request, request.tasks)):
             code = TrackedCode.first(found)
         return BatchTemplate(
-            replace(config, env=()) if request.cluster_job else config,  # The row has them.
+            replace(config, env=()) if request.cluster_job else config,  # `cluster_job` has `env`.
             Path(request.folder),
             self._engine.clock.source.wall_s(),
             cluster_job=request.cluster_job,
@@ -149,7 +149,6 @@ class BatchControl:
             self._registry.save(batch)
 
     def raise_total(self, name: str, microusd: int) -> Process:
-        """Raises an unfinished batch's total, and returns its status."""
         batch = self._registry.active[name]
         before = batch.core.config
         check_raise(

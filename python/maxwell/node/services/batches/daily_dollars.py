@@ -3,6 +3,9 @@
 The node that holds an account also holds its batches and pays for their calls on every node, so a
 plan covers the whole cluster. The batches that share a limit are *rivals*. Each makes a *claim*
 from its results and costs so far, and the plan gives it an *allowance* of tasks to start.
+
+`poll` renews the plans a few times a second, and `wait_reason` holds a batch to its allowance. A
+batch's `BatchPace` limits its claim to the tasks that it has time for today, and detects a stall.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ _PLAN_INTERVAL_S: Final = 0.25
 _BATCHES_PER_INTERVAL: Final = 50
 """More batches lengthen the interval, so that planning takes a few hundredths of a core."""
 _SPENT_DIVISOR: Final = 32
-"""A plan is also outdated once this part of the rest is spent, which a fast loop does at once."""
+"""A plan also expires once 1/32 of the day's remaining dollars is spent, as in a fast loop."""
 FIRST_JOBS_MIN: Final = 4
 FIRST_JOBS_MIN_WITH_PARALLEL: Final = 8
 """How many jobs a batch may run before their cost is known.
@@ -50,7 +53,7 @@ STALL_S_MAX: Final = 1_800.0
 _OWN_TASKS: Final = 3
 """A batch has stalled if it is silent for as long as this many of its tasks take."""
 _OTHER_TASKS: Final = 30
-"""Until one of its own has ended, it has as long as this many of the slowest rival's."""
+"""Until a task of its own has ended, the silence may last this many of the slowest rival's."""
 _GROWTH: Final = 2
 """A batch may come to run this many times the most jobs that it has run so far."""
 
@@ -161,7 +164,7 @@ class DailyDollars:
                 for batch in batches:
                     self._rivals[batch] = earlier.pop(batch, None) or _Rival(now_s)
                 self._plan(payer, batches, now_s)
-        for batch in earlier:
+        for batch in earlier:  # These no longer have a rival, so their limits are lifted.
             if self._registry.active.get(batch.name) is batch:
                 self._meters[batch.name].runaway_microusd = None
                 self._registry.changes.mark(batch)
@@ -202,7 +205,7 @@ class DailyDollars:
     def _claim(self, payer: str, batch: ActiveBatch, now_s: float) -> Claim:
         rival, meter, cursor = self._rivals[batch], self._meters[batch.name], batch.core.cursor
         ended_microusd = total(cursor.models).cost_microusd
-        if rival.day != (day := self._ledger.daily_limits.day(payer)):
+        if rival.day != (day := self._ledger.daily_limits.day(payer)):  # A new day or a new rival.
             meter.include(ended_microusd)
             rival.day = day
             rival.day_began_microusd = meter.cost_microusd - self._today_microusd(payer, batch)

@@ -121,7 +121,11 @@ class LocalStarts:
                     return
 
     def _try_start(self, batch: ActiveBatch) -> bool:
-        """Starts a batch's next job, or records why it has to wait and returns False."""
+        """Starts a batch's next job, or records why it has to wait and returns False.
+
+        In order, the job needs the provider's credit, room on the machine, dollars in the total,
+        energy in the account, and unedited code. Missing funds are a *wait*, and room is a *hold*.
+        """
         if batch.name in self._room.refused_batches():
             batch.wait = _REFUSED
             return False
@@ -156,7 +160,7 @@ class LocalStarts:
     def _hold(self, batch: ActiveBatch) -> bool:
         """Holds a batch and returns True if this node has no room for its next job."""
         machine = self._machine
-        if machine is not None and not batch.core.cursor.position:
+        if machine is not None and not batch.core.cursor.position:  # It has started no task yet.
             machine.forget(batch.name)
         if (room := self._room.for_local(batch)) is None or room.starts > 0:
             return False

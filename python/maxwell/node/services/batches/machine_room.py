@@ -66,13 +66,13 @@ class _BatchLoad:
         self.tasks: dict[int, int] = {}
         """The bytes that are set aside for each task."""
         self.busy: set[int] = set()  # The tasks that are starting, have a core or wait for one.
-        self.long_judges: set[int] = set()
-        self.recount_due_s = now_s
+        self.long_judges: set[int] = set()  # The tasks for which `needs.is_long_judge` holds.
+        self.recount_due_s = now_s  # When `busy` may next be checked between surveys.
         self.has_time_limit: Final = config.deadline_ns is not None
         self.command_peaks_bytes: Final[dict[int, int]] = {}
         """The peaks of the commands whose judges are running."""
-        self.seen_s = now_s
-        self.started_s = now_s
+        self.seen_s = now_s  # When it last had a task here; see `_FORGET_AFTER_S`.
+        self.started_s = now_s  # When its latest task started.
 
 
 class MachineRoom:
@@ -92,7 +92,6 @@ class MachineRoom:
     # Questions. `refresh` must precede them.
 
     def starts_within_memory(self, batch: str) -> int:
-        """Returns how many more of a batch's tasks fit in memory."""
         load = self._loads.get(batch)
         task_bytes = ASSUMED_BYTES if load is None else load.task_bytes
         starts = self._spare_bytes // (task_bytes + _OVERHEAD_BYTES)
@@ -163,7 +162,7 @@ class MachineRoom:
             earlier = task.job.earlier_usage
             load.needs.add_ended(peak, task.slot.cpu_ns + (earlier.cpu_ns if earlier else 0))
             if peak <= load.task_bytes:
-                # The last survey may already have found the rest of its memory available.
+                # Free only what was set aside. The last survey may already have counted the rest.
                 self._spare_bytes += load.tasks.get(task.number, 0)
         load.tasks.pop(task.number, None)
         load.busy.discard(task.number)

@@ -44,7 +44,6 @@ class BatchQueries:
         return len(self._active)
 
     def names(self) -> Iterator[str]:
-        """Yields the names of the unfinished batches, and then those of the finished ones."""
         yield from self._active
         yield from self.finished
 
@@ -66,7 +65,6 @@ class BatchQueries:
                 yield batch.admitted.artifact
 
     def is_active(self, name: str) -> bool:
-        """Returns whether an unfinished batch has this name."""
         return name in self._active
 
     def is_judging_again(self) -> bool:
