@@ -7,6 +7,10 @@ Here a *batch* is a group of events and receipts under one signature, not a batc
 *outbox* holds the committed batches until they are in a file. A process's receipts form a *chain*.
 A *segment* is a numbered directory of log files, which a signed *seal* closes. Each signature
 covers the hash of the previous one, so a loss of batches is stated as a *gap*.
+
+Records collect in `_batch`, which is put in the outbox while still unsigned, so that each commit
+stores it. `_sign` closes it. `turn` does so every second, and rotates segments. `_book` signs, and
+its `position` is the end of the log, including the batches that are still in the outbox.
 """
 
 from __future__ import annotations
@@ -175,7 +179,6 @@ class AuditLog(Accounting):
             self._results.on_log_extended(pid)
 
     def set_warning_handler(self, warn: Callable[[str], None]) -> None:
-        """Sets the warning callback and replays earlier warnings to it."""
         self._on_warning = warn
         pending, self._pending_warnings = self._pending_warnings, []
         for text in pending:
@@ -255,10 +258,7 @@ class AuditLog(Accounting):
 
         Args:
             process: the process's ID in the ledger.
-            statement: the process's final ledger statement.
             slot: the process's last usage counters; None if they were lost, as in a power failure.
-            name: the process name for the exit event.
-            record: the process's exit record.
         """
         if self._book.has_chain(process):
             self._add_receipt(
@@ -432,7 +432,6 @@ class AuditLog(Accounting):
         self._key = self._bytes = 0
 
     def _sign(self, totals: dict[str, int] | None = None, gpu_minted: int = 0) -> None:
-        """Signs the current batch, optionally including the ledger totals in `totals`."""
         batch, position = self._batch, self._book.position
         events = "".join(batch.lines).encode()
         self._digest.update(events)

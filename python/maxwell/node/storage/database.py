@@ -82,7 +82,6 @@ class CommitStats(msgspec.Struct):
     commits: int = 0
     rows: int = 0
     commit_ns: int = 0
-    """Total time spent in commits."""
     by_ms: dict[int, int] = {}
     """Histogram of commit latency in milliseconds, rounded up to a power of two."""
 
@@ -119,7 +118,8 @@ class Table[K: (int, str), T]:
         self._decoder = msgspec.json.Decoder(kind, dec_hook=decode_path)
         self._changed: dict[K, T] = {}
         self._bulk: list[Mapping[K, T]] = []
-        """The arguments of `set_all`, oldest first."""
+        """The arguments of `set_all`, oldest first. `_changed` overrides them, and both override
+        the deletions in `_dropped` and `deleted_prefixes`, which a commit applies first."""
         self._dropped: set[K] = set()
         self.deleted_prefixes: Final[list[str]] = []
         self.on_commit: Callable[[dict[K, T], set[K]], None] | None = None
@@ -143,7 +143,6 @@ class Table[K: (int, str), T]:
         return next((self._decode(*row) for row in self._store.rows(self.name, key)), None)
 
     def with_prefix(self, start: str) -> dict[str, T]:
-        """Returns all rows that `scan` yields."""
         return dict(self.scan(start))
 
     def scan(self, start: str) -> Iterator[tuple[str, T]]:
@@ -161,6 +160,7 @@ class Table[K: (int, str), T]:
             if not (key in staged or key in self._dropped or key.startswith(deleted))
         )
         newest_first = merge(sorted(staged.items()), *bulk, committed, key=itemgetter(0))
+        # A key may be in several sources. `merge` is stable, so its first version is the newest.
         return (next(versions) for _, versions in groupby(newest_first, key=itemgetter(0)))
 
     def staged(self) -> Iterator[tuple[K, T]]:
@@ -220,7 +220,6 @@ class Table[K: (int, str), T]:
         self._store.keep_smallest(self.name, count)
 
     def delete_prefix(self, start: str) -> None:
-        """Deletes all rows whose key has the prefix `start`."""
         for key in [key for key in self._changed if str(key).startswith(start)]:
             del self._changed[key]
         self._bulk = [rows for rows in self._bulk if not str(next(iter(rows))).startswith(start)]
@@ -229,7 +228,6 @@ class Table[K: (int, str), T]:
 
     @property
     def has_deletions(self) -> bool:
-        """Whether the next commit deletes rows."""
         return bool(self._dropped or self.deleted_prefixes)
 
     def write(self, connection: sqlite3.Connection) -> int:
@@ -253,7 +251,6 @@ class Table[K: (int, str), T]:
         return b"".join((self._indent, value, b" " * (-len(value) % self._block_bytes)))
 
     def clear_staged(self) -> None:
-        """Clears the staged changes after a successful commit."""
         if self.on_commit is not None:
             self.on_commit(self._changed, self._dropped)
         self._changed.clear()
@@ -459,11 +456,9 @@ class Store:
 
     @property
     def is_changed(self) -> bool:
-        """Whether any table has uncommitted changes."""
         return bool(self._changed)
 
     def mark_changed(self, table: Table[Any, Any]) -> None:
-        """Includes a table in the next commit."""
         self._changed[table] = None
         self.is_binding |= table.is_binding
 

@@ -93,7 +93,6 @@ class ExitHistory:
         return False
 
     def get(self, pid: int) -> ExitedProcess | None:
-        """Returns the exited process with this PID."""
         found = self.recent.get(pid) or self._unarchived.get(pid)
         return found or next(iter(self._read(lambda archive: archive.by_pid(pid))), None)
 
@@ -153,7 +152,11 @@ class ExitHistory:
             self.update(replace(exited, is_superseded=True))
 
     def trim(self) -> None:
-        """Drops the oldest exits from memory and the state database, once they are archived."""
+        """Drops the oldest exits from memory and the state database, once they are archived.
+
+        If the archive is unwritable, they wait up to `BACKLOG_MAX`. Beyond that, an exit is lost
+        with its logs, unless it is a correction of a record that the archive has.
+        """
         while len(self.recent) > EXITED_HISTORY_MAX:
             if next(iter(self.recent)) in self._unarchived and len(self.recent) <= BACKLOG_MAX:
                 return

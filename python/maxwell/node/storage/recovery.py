@@ -80,7 +80,6 @@ class LostProcess(NamedTuple):
     pid: int
     exited: ExitedProcess
     statement: ProcessStatement
-    """The process's final ledger statement."""
     slot: Slot | None
     """The process's shared-memory usage counters; None after a power failure."""
     config: ProcessConfig
@@ -117,7 +116,8 @@ class _ModuleMetadata(NamedTuple):
 def recover(persistent: PersistentState, meters: MeterFiles, state: Path) -> RecoveryResult:
     """Restores the ledger and settles the charges of the previous boot's processes.
 
-    The changes stay in memory until `commit_boot` persists them.
+    The changes stay in memory until `commit_boot` persists them. `leases` are the processes that
+    were running, by ledger `pid`. `rows` include the unstarted ones, by their public `number`.
 
     Raises:
         NodeError: MX2008 if the database is unreadable or the ledger does not balance.
@@ -381,7 +381,7 @@ def _exit_record(
     warning: str | None,
     gpu: GpuCharges | None,
 ) -> ExitedProcess:
-    """Builds the exit record of a process lost in a daemon crash."""
+    """Rebuilds a lost process's entry from its rows, so that it exits like any other process."""
     admitted = cast("PreparedWorkload", _ModuleMetadata(row.digest, row.admission_credits))
     entry = ProcessEntry(lease.number, row.config, admitted, row.job)
     entry.placed = True

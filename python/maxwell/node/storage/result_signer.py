@@ -87,7 +87,7 @@ class ResultSigner:
         self._log_directories = (logs, logs / TRANSCRIPTS_STREAM, logs / CALLS_STREAM)
         for name in (STATEMENT_TABLE, JOURNAL_TABLE, EXITS_TABLE, *SMALL_TABLES, *LARGE_TABLES):
             store.create_table(name)
-        self._small = {
+        self._small = {  # The digest of each row of `SMALL_TABLES`, by table and key.
             (name, key): row_digest(name, key, value)
             for name in SMALL_TABLES
             for key, value in store.rows(name)
@@ -179,7 +179,7 @@ class ResultSigner:
             yield from _entries(name, digests)
         exits = dict(staged[EXITS_TABLE].staged()) if EXITS_TABLE in staged else {}
         yield from _entries(EXITS_TABLE, (self._exit_of(database, *row) for row in exits.items()))
-        pids = (pid for pid in self._extended if ("processes", pid) not in self._small)
+        pids = (pid for pid in self._extended if ("processes", pid) not in self._small)  # Exited.
         yield from _entries(LOGS, ((pid, self._flushed_logs(pid)) for pid in pids))
 
     def _exit_of(

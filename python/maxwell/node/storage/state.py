@@ -7,6 +7,10 @@ the last commit is in shared-memory meters, which survive a daemon crash but not
 
 A change that must be committed before any message is *binding*. The reservation of a model call
 can instead be appended to the *redo log*, which is cheaper, and which the next commit replaces.
+
+`save_process` stages a row now. `save_process_later` and `save_calls_later` only note the process
+in `_unsaved`, so that many calls cost one row. After the latter, `record_calls` can write a redo
+record, as long as no other change to a process or the ledger needs a real commit.
 """
 
 from __future__ import annotations
@@ -164,7 +168,6 @@ class ProcessRow(msgspec.Struct, frozen=True):
         )
 
     def with_job(self, job: Job) -> ProcessRow:
-        """Returns a copy of the row that stores `job`."""
         return msgspec.structs.replace(
             self,
             folder=job.folder,
@@ -250,7 +253,6 @@ class RewardRow(msgspec.Struct, frozen=True):
 
     @property
     def config(self) -> RewardConfig:
-        """The reward with its options."""
         return msgspec.structs.replace(self.reward, options=json.loads(self.options))
 
 
@@ -262,7 +264,6 @@ class PersistentState:
 
     Attributes:
         clock: the time for all expiry and retention.
-        boot_table: holds the current boot record.
         accounts: accounts by name.
         sponsors: the rewards of each submission-created sponsor, by sponsor name.
         endowed: credits given to each sponsor in the node's configuration file, by name.
@@ -342,12 +343,10 @@ class PersistentState:
         self.store.commit()
 
     def track(self, process_table: ProcessTable, paid: PayoutHistorySource) -> None:
-        """Starts tracking changes to the process table and to paid results."""
         self._process_table = process_table
         self._paid = paid
 
     def save_process(self, entry: ProcessEntry, *, now_ns: int) -> None:
-        """Stages a new or modified process for the next commit."""
         self._unsaved.pop(entry.number, None)
         job = entry.job
         if entry.exit_status is not None:
@@ -440,7 +439,6 @@ class PersistentState:
         return self._needs_retry or self.store.is_binding or self._ledger.is_binding
 
     def delete_process(self, entry: ProcessEntry) -> None:
-        """Removes an exited process from the database at the next commit."""
         self._unsaved.pop(entry.number, None)
         del self.processes[entry.number]
 
@@ -461,7 +459,6 @@ class PersistentState:
         self._needs_retry, self._written_s = False, now_s
 
     def _stage_ledger(self) -> None:
-        """Stages ledger changes for the next commit."""
         changes = self._ledger.take_changes()
         if changes:
             self.sums[SINGLETON_KEY] = self._ledger.sums
@@ -480,7 +477,6 @@ class PersistentState:
         self._stage_dollar_limits()
 
     def _stage_changes(self) -> None:
-        """Stages all pending changes for the next commit."""
         for entry, clock in list(self._unsaved.values()):
             self.save_process(entry, now_ns=clock.elapsed_ns)
         self._is_unsaved_binding, self._may_redo = False, True
@@ -545,12 +541,10 @@ def _without_secrets(template: BatchTemplate) -> BatchTemplate:
 
 
 def balance_name(key: Key) -> str:
-    """Converts a ledger key to a database key."""
     return f"{key[0]}:{key[1]}"
 
 
 def balance_key(name: str) -> Key:
-    """Converts a database key to a ledger key."""
     kind, _, rest = name.partition(":")
     return cast("BalanceClass", kind), rest
 

@@ -49,7 +49,6 @@ if TYPE_CHECKING:
 CLUSTER_KEY_FILE: Final = "cluster.key"
 """Exists in the state directory of every node that has ever been started with `--join`."""
 FILE_BYTES_MAX: Final = 1 << 30
-"""Maximum size of one upload."""
 BYTES_MAX: Final = 8 << 30
 """Maximum total size of the operator's uploads."""
 GRANT_BYTES_MAX: Final = 2 << 30
@@ -111,7 +110,7 @@ class UploadStore:
         self.clock: Final = clock
         self._pins = directory.with_name(f"{directory.name}.pins")
         self._swept = directory.with_name(f"{directory.name}.swept")
-        """A file whose content changes whenever a sweep has deleted something."""
+        """The engine's sweeps rewrite this file, which tells the API process to `_scan` again."""
         self._grants = directory.with_name(f"{directory.name}.grants")
         self._grant_stores: dict[str, UploadStore] = {}
         self._grant_stores_max = 0
@@ -458,7 +457,7 @@ class UploadStore:
 
     def _scan(self) -> dict[str, int]:
         """Returns the size of every stored file, by its digest or else its path."""
-        found: dict[int, tuple[str, int]] = {}
+        found: dict[int, tuple[str, int]] = {}  # By inode, so that hard links count once.
         linked: dict[str, int] = {}
         with _locked(self.directory):
             for directory in self._directories():
@@ -585,7 +584,6 @@ def _locked(directory: Path) -> Generator[None]:
 
 
 def _storage_error(directory: Path, error: OSError) -> InsufficientStorage:
-    """Converts a write error to a user-facing error."""
     what = "the disk is full" if error.errno in _FULL else error.strerror or str(error)
     return InsufficientStorage(
         f"failed to store uploads in {directory}: {what}",

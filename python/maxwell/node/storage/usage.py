@@ -3,6 +3,9 @@
 Usage counters are cumulative, so each sample adds the change since the previous sample to the
 current day. The usage already counted for active processes is also persisted per account, so that
 crash recovery counts the remainder exactly once.
+
+For example, a job has been sampled at 70 credits, which are in today's row and in `_open`. After a
+crash, its final bill is 100, so `recover` adds 100 - 70 to the row, and clears `_open`.
 """
 
 from __future__ import annotations
@@ -218,7 +221,6 @@ class UsageTracker:
             rows[account] = self.days[key] = row
 
     def put_billed(self, key: str, row: UsageRow | None) -> None:
-        """Replaces or deletes a row of `billed`."""
         if row is not None:
             self._billed[key] = self.billed[key] = row
         elif self._billed.pop(key, None) is not None:
@@ -310,14 +312,12 @@ def usage_account(config: AssignedJob) -> str:
 
 
 def final_usage(record: ProcessRecord) -> Used:
-    """Returns the usage of an exited process."""
     used = Used()
     used.add(_final_counters(record))
     return used
 
 
 def _current_counters(entry: ProcessEntry) -> Counters:
-    """Returns an active process's cumulative usage."""
     slot = entry.slot
     count, cost, unconfirmed = _billed(entry.bill.models)
     cpu_ns = 0 if slot is None else slot.cpu_ns
@@ -326,7 +326,7 @@ def _current_counters(entry: ProcessEntry) -> Counters:
         entry.bill.paid_credits,
         entry.earnings.credits,
         entry.earnings.results,
-        0,
+        0,  # `ended` counts exits.
         cpu_ns,
         count,
         cost,
@@ -337,7 +337,6 @@ def _current_counters(entry: ProcessEntry) -> Counters:
 
 
 def _final_counters(record: ProcessRecord, exits: int = 1) -> Counters:
-    """Returns an exited process's final usage."""
     count, cost, unconfirmed = _billed(record.models)
     preload = record.preload_bill or PreloadBill()
     return (

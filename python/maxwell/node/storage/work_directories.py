@@ -182,7 +182,6 @@ class WorkDirectories:
         return out
 
     def remove(self, directory_id: str) -> None:
-        """Deletes a directory if it exists."""
         assert directory_id, "BUG: an empty ID would select all directories"
         remove_tree(self._root / directory_id)
 
