@@ -522,7 +522,10 @@ class SubmissionManager:
             if process.is_template:
                 self._batches.control.add(process, admitted, pending.request, next_run)
             else:
-                entries.append(self._engine.add(self._with_absolute_start(process), admitted, job))
+                if process.start_after_ns:  # The delay becomes a time on the engine's clock.
+                    due_ns = self._engine.clock.elapsed_ns + process.start_after_ns
+                    process = replace(process, start_after_ns=due_ns)
+                entries.append(self._engine.add(process, admitted, job))
         return entries
 
     def _adopt_recovered(self, entry: ProcessEntry, previous_number: int) -> None:
@@ -578,10 +581,3 @@ class SubmissionManager:
     def _reply(self, pending: _PendingSubmission, result: messages.Result) -> None:
         for request_id in pending.request_ids:
             self._respond(request_id, result)
-
-    def _with_absolute_start(self, process: ProcessConfig) -> ProcessConfig:
-        """Converts a process's start delay to an absolute time on the engine's clock."""
-        if process.start_after_ns == 0:
-            return process
-        due_ns = self._engine.clock.elapsed_ns + process.start_after_ns
-        return replace(process, start_after_ns=due_ns)
