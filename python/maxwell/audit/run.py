@@ -136,8 +136,7 @@ def _run_checks(directory: RunDirectory, key: bytes | None, audit: Audit) -> Non
     try:
         verified = verifier.read(data)
     except BadReceipt as error:
-        state = verifier.state
-        _add_receipt_checks(audit, state)
+        _add_receipt_checks(audit, verifier.state)
         if error.code == "MX1610" and summary is not None and summary.lost_batches:
             raise _incomplete(summary) from error
         raise
@@ -246,9 +245,9 @@ def check_summary(summary: Summary, verified: VerifiedState) -> None:
 
 
 def _check_sums(summary: Summary, verified: VerifiedState) -> None:
-    last = [chain.last for chain in verified.chains.values()]
+    finals = [chain.last for chain in verified.chains.values()]
     for field in CREDITS.fields:
-        total = sum(receipt.value(CREDITS.key, field.key) for receipt in last)
+        total = sum(receipt.value(CREDITS.key, field.key) for receipt in finals)
         _require(summary.sums.get(field.key), total, f"sum of {field.name}")
     credits, energy = summary.credits, summary.energy
     sums = {field.name: summary.sums[field.key] for field in CREDITS.fields}
@@ -265,7 +264,7 @@ def _check_sums(summary: Summary, verified: VerifiedState) -> None:
             energy["metered"],
             sum(energy[name] for name in ("processes", "idle", "system", "unattributed")),
         ),
-        ("process joules", energy["processes"], sum(r.energy("energy_uj") for r in last)),
+        ("process joules", energy["processes"], sum(r.energy("energy_uj") for r in finals)),
         ("uncollected joules", energy["uncollected"], energy["processes"] - credits["burned"]),
     ):
         if stated != expected:
