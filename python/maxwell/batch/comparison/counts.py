@@ -94,12 +94,13 @@ def kept_row(
         latest_run = ScoredRun(is_solved=result.score == "solved", grade=task_grade(result))
     if is_graded:
         run, latest_run = _if_graded(run), _if_graded(latest_run)
+    verdicts = (attempt.verdict for attempt in result.history)
     return Row(
         group=group,
         variant=variant,
         run=run,
         has_attempts=bool(result.history),
-        is_escalating=run is None and steps > 0 and _has_wrong_answer(result),
+        is_escalating=run is None and steps > 0 and "unsolved" in verdicts,
         latest_run=latest_run,
     )
 
@@ -231,7 +232,3 @@ def _values_without_scores(rows: Sequence[Row]) -> list[Value]:
         elif row.has_attempts:
             tried.update(row.variant)
     return sorted(tried - scored) if scored else []
-
-
-def _has_wrong_answer(result: TaskResult) -> bool:
-    return any(attempt.verdict == "unsolved" for attempt in result.history)

@@ -158,14 +158,14 @@ class ComparisonBuilder:
         """
         parts: dict[Group, list[GroupTally]] = {}
         for values, tally in counts.tallies.items():
-            first = tuple(map(chosen.get, self._columns, values, strict=True))
-            parts.setdefault(first, []).append(tally)
+            baseline = tuple(map(chosen.get, self._columns, values, strict=True))
+            parts.setdefault(baseline, []).append(tally)
         groups: list[ComparedGroup] = []
-        for first, tallies in parts.items():
+        for baseline, tallies in parts.items():
             if not is_first:
                 groups += ranked_groups(tallies, scale)
-            elif counts.tallies[first].runs:
-                groups += ranked_groups(tallies, scale, first=first)
+            elif counts.tallies[baseline].runs:
+                groups += ranked_groups(tallies, scale, first=baseline)
             else:  # The others have nothing to differ from.
                 groups += map(_without_difference, ranked_groups(tallies, scale))
         return sorted(groups, key=lambda group: not group.runs)

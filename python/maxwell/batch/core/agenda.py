@@ -114,8 +114,7 @@ class Agenda:
         if self._picks is None:
             has_others = self._cursor.unstarted(count) > len(self._lone_tasks)
         else:  # Most rows may never start, and the next ones may depend on this result.
-            has_attempt = self.has_attempt(count)
-            has_others = has_attempt or self.has_judge or self.has_delayed
+            has_others = self.has_attempt(count) or self.has_judge or self.has_delayed
         if not has_others:
             self._enqueue(*self._lone_tasks.popleft())
 

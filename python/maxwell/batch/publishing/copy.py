@@ -5,7 +5,7 @@ from __future__ import annotations
 import gzip
 import json
 from tempfile import NamedTemporaryFile
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -186,7 +186,8 @@ def require_clean_copy(copy: SavedRun, publication: Publication) -> None:
         masker.require_clean_record(msgspec.to_builtins(task), f"task {task.index}")
     for job in copy.jobs():
         pid = job.process.pid
-        masker.require_clean_record(_decoded(job), f"the record of process {pid}")
+        record = msgspec.json.decode(msgspec.json.encode(job))
+        masker.require_clean_record(record, f"the record of process {pid}")
         require_clean_output(masker, copy.frames(pid), f"the output of process {pid}")
         for stream, content in copy.frames(pid, CALLS_STREAM):
             step = content.decode(errors="replace") if stream == NOTE else json.loads(content)
@@ -198,7 +199,3 @@ def _require_clean_transcript(copy: SavedRun, pid: int, masker: Masker) -> None:
     chunks = (frame(*part) for part in copy.frames(pid, TRANSCRIPTS_STREAM))
     for item in read_transcript(chunks):
         masker.require_clean_record(msgspec.to_builtins(item), f"the transcript of process {pid}")
-
-
-def _decoded(record: object) -> Any:  # noqa: ANN401 - JSON
-    return msgspec.json.decode(msgspec.json.encode(record))

@@ -112,8 +112,9 @@ class Masker:
         for piece, piece_end in zip(pieces, accumulate(map(len, pieces)), strict=True):
             parts: list[bytes] = []
             while mask is not None and mask[0] < piece_end:
-                parts += (data[position : mask[0]], mask[2])
-                position, mask = mask[1], next(masks, None)
+                start, end, label = mask
+                parts += (data[position:start], label)
+                position, mask = end, next(masks, None)
             changed = b"".join([*parts, data[position:piece_end]])
             masked.append(piece if changed == piece else changed)  # Saves a copy of a long log.
             position = max(position, piece_end)

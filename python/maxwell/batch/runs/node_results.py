@@ -174,7 +174,8 @@ class NodeResults:
         newest = ((max(records), name) for name, records in self._recent.items())
         if (found := max(newest, default=None)) is None:
             return 0
-        job = self._decode(self._state, self._recent[found[1]][found[0]], SavedJob).process
+        pid, name = found
+        job = self._decode(self._state, self._recent[name][pid], SavedJob).process
         return datetime.fromisoformat(job.submitted_at).timestamp() + job.age_ms / 1_000
 
     def _current(self, index: int, stored: TaskResult) -> TaskResult:

@@ -208,6 +208,7 @@ class SavedProcess:
             explain_kept_attempt,
             explain_process,
         )
+        from maxwell.util.printable_text import escaped
 
         def decoded(job: SavedJob) -> ExitedProcess:
             try:
@@ -216,15 +217,10 @@ class SavedProcess:
                 raise self.node.files.error("", f"the record of {self.name!r}: {error}") from error
 
         if bytes(self._latest.record) == b"null":  # A node's copy has only the status.
-            return _outcome_text(self._latest.process)
+            job = self._latest.process
+            return f"{job.name} {job.outcome}: {escaped(job.reason or job.cause or '')}\n"
         text = explain_process(decoded(self._latest))
         if (kept := self._latest.kept) is None:
             return text
         attempts = (decoded(job) for job in self._jobs if job.process.pid == kept.pid)
         return text + explain_kept_attempt(kept, next(attempts, None))
-
-
-def _outcome_text(job: Process) -> str:
-    from maxwell.util.printable_text import escaped
-
-    return f"{job.name} {job.outcome}: {escaped(job.reason or job.cause or '')}\n"

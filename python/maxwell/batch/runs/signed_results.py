@@ -282,7 +282,7 @@ def _missing_logs(
 ) -> Iterator[tuple[int, str]]:
     """Yields the process and the path of each log that is gone. All others must be as signed."""
     folders = ("", TRANSCRIPTS_STREAM, CALLS_STREAM)
-    used = {folder for folder in folders if files.names(_log_folder(folder))}
+    used = {one for one in folders if files.names(f"{NODE_DIR}/{LOGS_DIR}/{one}".rstrip("/"))}
     for pid, encoded in _signed_digests(signed, LOGS):
         digests = LogDigests.decode(encoded)
         for folder, expected in zip(folders, digests.logs, strict=True):
@@ -306,7 +306,3 @@ def _is_cut(files: RunFiles, name: str, expected: LogDigest) -> bool:
     """Returns whether a small log lacks its end. A file system may show zeros in its place."""
     log = files.read(name, PACKED_BYTES_MAX)
     return log is not None and len(log.rstrip(b"\0")) < expected.size_bytes
-
-
-def _log_folder(name: str) -> str:
-    return f"{NODE_DIR}/{LOGS_DIR}/{name}".rstrip("/")

@@ -74,24 +74,20 @@ def is_unfinished(files: RunFiles) -> bool:
     Raises:
         ConfigError: MX1002 if the run is in progress.
     """
-    path = files.path
-    _await_node(path)
-    if (path / STAGING_DIR).is_dir():
-        has_export = (path / STATUS_FILE).exists()
-    else:
-        has_export = any((path / name).exists() for name in EXPORTED_PATHS)
-    return not has_export and has_signed_results(files)
-
-
-def _await_node(path: Path) -> None:
     from maxwell.batch.runs.batch_run import BatchRun
 
+    path = files.path
     if read_batch_run(path / BATCH_FILE).node_id and BatchRun(RunDirectory(path)).is_running():
         raise ConfigError(
             f"the run in {path} is in progress",
             code="MX1002",
             hint=f"wait for it to end, or run `maxwell why --run {shlex.quote(str(path))}`",
         )
+    if (path / STAGING_DIR).is_dir():
+        has_export = (path / STATUS_FILE).exists()
+    else:
+        has_export = any((path / name).exists() for name in EXPORTED_PATHS)
+    return not has_export and has_signed_results(files)
 
 
 def audit_unfinished(

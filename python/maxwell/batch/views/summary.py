@@ -184,18 +184,16 @@ def estimate_text(batch: Process) -> str:
         return ""
     if not (cost := _projected_cost(batch, progress.count)):
         return ""
-    text = f"the whole list of {_rows_text(progress, progress.count)} would cost {cost}"
+    size = format_count(original_task(progress.vary, progress.count), "task")
+    if progress.vary:
+        size += f" ({format_count(progress.count, 'run')})"
+    text = f"the whole list of {size} would cost {cost}"
     sample = format_count(original_task(progress.vary, _paid_rows(progress)), "task")
     if progress.shuffle is None:
         caveat = "if they are typical (--shuffle SEED takes a random sample)"
     else:
         caveat = f"chosen at random (--shuffle {progress.shuffle.seed})"
     return f"{text}; a rough estimate from {sample}, {caveat}"
-
-
-def _rows_text(progress: BatchProgress, rows: int) -> str:
-    text = format_count(original_task(progress.vary, rows), "task")
-    return f"{text} ({format_count(rows, 'run')})" if progress.vary else text
 
 
 def _paid_rows(progress: BatchProgress) -> int:
