@@ -139,9 +139,7 @@ def after_exit(exited: ExitFacts, job: JobFacts) -> Decision:
         return "judge"
     if _may_restart(exited, job) and _policy_restarts(exited, job):
         return "restart"
-    if exited.cause == "host_memory":  # Only a batch's job has this cause.
-        return "batch"
-    if exited.cause == "output_lost":
+    if exited.cause in ("host_memory", "output_lost"):  # Only a batch's job has `host_memory`.
         return "batch"
     if job.is_scored and _batch_repeats(exited, job):
         return "batch"

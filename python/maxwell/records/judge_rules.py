@@ -181,14 +181,13 @@ def _without_verdict(judge: ExitStatus, problem: str) -> ExitStatus:
 def _problem(judge: ExitStatus) -> str:
     """Returns why a judge's exit is no verdict; empty if it is one."""
     code = judge.exit_code or 0
-    if judge.cause not in {"exited", "signal"}:
+    has_code = judge.cause == "exited" or (judge.cause == "signal" and code)
+    if not has_code:
         return judge.reason or judge.cause
     if code in SHELL_FAILURES:
         return f"{SHELL_FAILURES[code]} (exit code {code})"
     if code in _INTERRUPTIONS:
         return f"received {_INTERRUPTIONS[code]}"
-    if judge.cause == "signal" and not code:
-        return judge.reason or judge.cause
     return ""
 
 

@@ -168,7 +168,8 @@ def _from_url(text: str, token: str) -> Address:
     except ValueError:
         url, port = urlsplit(""), 0
     if url.scheme not in _PORTS or not url.hostname or not port:
-        raise ConfigError(f"invalid node address {_redact(text)!r}", hint=_EXAMPLE)
+        shown = text.partition("?")[0][:80]  # The query string may contain a token.
+        raise ConfigError(f"invalid node address {shown!r}", hint=_EXAMPLE)
     is_remote = url.scheme == "https"
     if not is_remote and not is_loopback(url.hostname):
         raise ConfigError(
@@ -188,8 +189,3 @@ def _from_url(text: str, token: str) -> Address:
         is_remote=is_remote,
         fingerprint="" if fingerprint is None else fingerprint[1].replace(":", "").lower(),
     )
-
-
-def _redact(text: str) -> str:
-    """Strips the query string, which may contain a token, for use in error messages."""
-    return text.partition("?")[0][:80]
