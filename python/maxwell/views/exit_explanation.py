@@ -317,7 +317,12 @@ def _describe_exit(process: ProcessRecord) -> list[str]:
                 f"{format_count(process.tax_unpaid, 'credit')} short."
             )
         elif process.rent_unpaid:
-            facts.append(_rent_shortfall_text(process, lifetime))
+            facts.append(
+                f"After {lifetime}, the process could not pay its memory rent of about "
+                f"{_rent_per_s(process):,} credits/s (peak memory "
+                f"{format_bytes(process.memory_bytes_max)}). It was "
+                f"{format_count(process.rent_unpaid, 'credit')} short."
+            )
         else:
             facts.append(f"The process was stopped after {lifetime}.")
         facts.append(
@@ -369,15 +374,6 @@ def _inferences(process: ProcessRecord) -> str:
         text += f" ({significant(process.proof_uj / process.inference_uj)} times as much)"
     text += f". Claims: {process.claims_paid:,} paid"
     return f"{text}, {process.claims_refused:,} rejected." if process.claims_refused else f"{text}."
-
-
-def _rent_shortfall_text(process: ProcessRecord, lifetime: str) -> str:
-    return (
-        f"After {lifetime}, the process could not pay its memory rent of about "
-        f"{_rent_per_s(process):,} credits/s (peak memory "
-        f"{format_bytes(process.memory_bytes_max)}). It was "
-        f"{format_count(process.rent_unpaid, 'credit')} short."
-    )
 
 
 def _erasure_facts(process: ProcessRecord) -> list[str]:

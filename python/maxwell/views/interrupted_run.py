@@ -38,7 +38,8 @@ class _ProcessReplay:
         self.counters: dict[str, int] = dict.fromkeys(COUNTER_FIELDS, 0)
         self.admission_credits = 0
         self.funds_credits = 0
-        self.times_ns = [0, 0]  # When the process started, and when it exited or was last seen.
+        self.born_ns = 0
+        self.died_ns = 0  # When the process exited, or else was last seen.
         self.cell = -1
         self.last_bid_ppm = 0
         self.last_price_ppm = 0
@@ -58,7 +59,7 @@ class _ProcessReplay:
                 self.texts["metered_by"] = event.text("metered_by")
                 self.cell = event.integer("cell")
                 self.funds_credits = event.integer("funds_credits")
-                self.times_ns = [event.t_ns, event.t_ns]
+                self.born_ns = self.died_ns = event.t_ns
                 self.counters["paid_credits"] = self.admission_credits
                 self.counters["returned_credits"] = self.funds_credits
             case "result":
@@ -103,7 +104,7 @@ class _ProcessReplay:
                 self.has_exited = True
                 self.gpu = msgspec.convert(event.fields.get("gpu"), GpuBill | None, strict=False)
                 self.texts |= {key: event.text(key) for key in ("outcome", "cause", "reason")}
-                self.times_ns[1] = max(event.t_ns, self.times_ns[0])
+                self.died_ns = max(event.t_ns, self.born_ns)
                 for key in COUNTER_FIELDS:
                     if key in event.fields:
                         self.counters[key] = event.integer(key)
@@ -120,7 +121,7 @@ class _ProcessReplay:
             as_integer(value, what="sample") for value in row[2:6]
         )
         self.last_bid_ppm, self.last_price_ppm = bid_ppm, price_ppm
-        self.times_ns[1] = t_ns
+        self.died_ns = t_ns
         self.counters["energy_uj"] = energy_uj
         self.counters["returned_credits"] = balance
         gained = self.counters["earned_credits"] - self.counters["stake_lost_credits"]
@@ -193,8 +194,8 @@ def unfinished_process(events: Path, name: str) -> ProcessRecord:
         stdout_bytes=0,
         stdout_lost_bytes=0,
         unsupported_calls=(),
-        born_ns=replay.times_ns[0],
-        died_ns=replay.times_ns[1],
+        born_ns=replay.born_ns,
+        died_ns=replay.died_ns,
         cell=replay.cell,
         last_bid_ppm=replay.last_bid_ppm,
         last_price_ppm=replay.last_price_ppm,

@@ -28,6 +28,7 @@ _ON_DISK_LABELS: Final = {"suspended": "paused on disk", "held": "moving"}
 
 def job_lines(processes: Sequence[Process], width: int | None) -> list[str]:
     """Returns a header and one line per job."""
+    powers = [watts(p.power_mw) if p.outcome is None else "–" for p in processes]
     columns = [
         Column(title="name", cells=[short_name(p.name) for p in processes], rank=0, justify="left"),
         Column(title="state", cells=[state(p) for p in processes], rank=0, justify="left"),
@@ -36,9 +37,7 @@ def job_lines(processes: Sequence[Process], width: int | None) -> list[str]:
         Column(title="energy", cells=[joules(p.energy_uj) for p in processes], rank=1),
         *cost_columns(processes),
         *wait_columns(processes),
-        Column(
-            title="power", cells=[_unless_exited(p, watts(p.power_mw)) for p in processes], rank=3
-        ),
+        Column(title="power", cells=powers, rank=3),
         Column(title="balance", cells=[joules(p.balance_credits) for p in processes], rank=0),
         Column(title="empty in", cells=[time_to_bankruptcy(p) for p in processes], rank=1),
         Column(title="account", cells=[payer(p) for p in processes], rank=4, justify="left"),
@@ -166,10 +165,6 @@ def time_to_bankruptcy(process: Process) -> str:
     if process.outcome is not None or process.bankrupt_in_ms is None:
         return "–"
     return seconds(process.bankrupt_in_ms / 1_000)
-
-
-def _unless_exited(process: Process, text: str) -> str:
-    return "–" if process.outcome is not None else text
 
 
 def cost_columns(processes: Sequence[Process | ProcessRecord]) -> list[Column]:

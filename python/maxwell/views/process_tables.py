@@ -277,6 +277,7 @@ def live_columns(
     names = max((len(short_name(p.name)) for p in all_processes), default=0)
     states = max((len(_state(p)) for p in shown), default=0)
     costs = [format_cost(p.cost_microusd) if p.cost_microusd else "–" for p in shown]
+    prices = [price(p.price_ppm) if p.price_ppm else "–" for p in shown]  # 0 before a paid slice.
     empty = [] if any(p.results for p in all_processes) else ["results", "results/J"]
     empty += [] if any(p.cost_microusd for p in all_processes) else ["cost"]
     columns = [
@@ -297,9 +298,7 @@ def live_columns(
         Column(
             title="bid", cells=[_unless_exited(p, price(p.bid_ppm)) for p in shown], rank=5, fixed=7
         ),
-        Column(
-            title="paid", cells=[_if_ran(p, price(p.price_ppm)) for p in shown], rank=2, fixed=7
-        ),
+        Column(title="paid", cells=prices, rank=2, fixed=7),
         Column(title="cost", cells=costs, rank=0, fixed=12),
         *unconfirmed_columns((p.unconfirmed_microusd, 0) for p in shown),
         Column(title="energy", cells=[joules(p.energy_uj) for p in shown], rank=1, fixed=7),
@@ -456,11 +455,6 @@ def _time_to_bankruptcy(process: ProcessView) -> str:
 
 def _unless_exited(process: ProcessView, text: str) -> str:
     return "–" if process.outcome is not None else text
-
-
-def _if_ran(process: ProcessView, text: str) -> str:
-    """Returns `text`, or a dash if the process never paid for a CPU time slice."""
-    return text if process.price_ppm else "–"
 
 
 def _dim(text: str) -> Text:

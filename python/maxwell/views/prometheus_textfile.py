@@ -56,7 +56,8 @@ def prometheus_lines(view: NodeView, record: RunRecord | None = None) -> list[st
             for part in ("processes", "idle", "system")
         ],
     )
-    lines += _price_and_power(view)
+    lines += _gauge("price_ratio", "Mean price of a microjoule, in credits", view.price_ppm / 1e6)
+    lines += _gauge("power_watts", "Mean power of the node", view.power_mw / 1e3, digits=3)
     if view.heat is not None:
         lines += _heat_lines(view.heat)
     lines += _process_counters(processes)
@@ -69,14 +70,6 @@ def prometheus_lines(view: NodeView, record: RunRecord | None = None) -> list[st
         text = "Ratio of proof energy to inference energy"
         lines += _gauge("proof_inference_ratio", text, proof_uj / inference_uj)
     return lines
-
-
-def _price_and_power(node: NodeView) -> list[str]:
-    price = node.price_ppm / 1e6
-    return [
-        *_gauge("price_ratio", "Mean price of a microjoule, in credits", price),
-        *_gauge("power_watts", "Mean power of the node", node.power_mw / 1e3, digits=3),
-    ]
 
 
 def _process_counters(processes: Iterable[ProcessView | ProcessRecord]) -> list[str]:
