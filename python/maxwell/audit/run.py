@@ -1,8 +1,11 @@
 """Implements `maxwell audit`: verifies a run directory against the node's signatures.
 
-The audit checks the summary's signature, the receipts, the summary against the receipts, and then
-the contents and hashes of `report.json` and `events.jsonl`. It stops at the first violation. The
-chart and the files in `output/` are not signed.
+`audit_folder` passes a batch to `audit_run`, and the records of a node or a race to
+`audit_records`. The rest of this file is for a run of a fleet or a command. Its *receipts* form a
+hash chain for each process, and its *summary* signs each chain's *head* and the run's totals.
+`_run_checks` checks the summary's signature, the receipts, the summary against the receipts, and
+then the contents and hashes of `report.json` and `events.jsonl`. It stops at the first violation.
+The chart and the files in `output/` are not signed.
 
 An audit cannot prove that the metered energy was consumed, because the node meters itself. That
 requires comparing its totals with an independent meter.
@@ -101,7 +104,7 @@ def audit_folder(
 
 
 def _note_unchecked_score(directory: RunDirectory, audit: Audit) -> None:
-    """Handles the records of a run with a signed score that are not in their place."""
+    """Reports the absent score of a batch's records: as a violation if its run's files are here."""
     if directory.batch.exists() or directory.results.exists():
         raise missing_score()
     audit.notes.append("these are only a run's records; audit its directory to check the score")
