@@ -1,4 +1,9 @@
-"""Reads the digests of the code that a batch's command and judge name."""
+"""Reads the digests of the code that a batch's command (its *agent*) and its judge name.
+
+`core.versions` compares them, to notice an edit. `found_code` takes the *files* of each from
+`_code`: its code, and any `.env` file that this loads. `_with_inputs` adds the *inputs*, which are
+prompts and other data. With `--vary`, a command such as `python {script}` names different files.
+"""
 
 from __future__ import annotations
 
@@ -83,6 +88,7 @@ def _code(
     common = _files(words, config, tasks, {})  # The placeholders of `--vary` stay unfilled.
     values = variants(tasks.vary)
     variant_files: list[list[str]] = []
+    # Each variant is searched, unless filling in the first one's values changes no file.
     if values[0] and not (common and common == _files(words, config, tasks, values[0])):
         variant_files = [_files(words, config, tasks, one) for one in islice(values, _VARIANTS_MAX)]
     paths = dict.fromkeys(path for files in (*variant_files, common) for path in files)

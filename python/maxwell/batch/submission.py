@@ -239,10 +239,10 @@ def _is_secret(
     """A variable with a placeholder, such as `SORT_KEY={column}`, is no secret by name alone."""
     if name in body.withheld_env:
         return True
-    if body.is_retry:  # Only the engine has the columns.
+    if body.is_retry:  # Only the engine has the columns, so any `{name}` counts as a placeholder.
         tasks = TaskTemplate(_COLUMN.findall(value))
     elif tasks is not None and tasks.variables is not None and name not in tasks.variables:
-        tasks = None
+        tasks = None  # The placeholders of this variable are not filled.
     if tasks is not None and tasks.is_in(value) and not SECRET_VALUE.search(value):
         return False
     return _looks_secret(name, value, servers)

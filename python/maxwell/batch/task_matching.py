@@ -37,7 +37,7 @@ def corrected_list(
     rows = _reordered(given, known.columns)
     hidden = {*map(variable_name, judge_only)}
     id_position = TaskTemplate(known.columns).id_position
-    key_positions = [
+    key_positions = [  # An `outdated` row and its correction agree in these columns.
         position
         for position, column in enumerate(known.columns)
         if variable_name(column) not in hidden or position == id_position
@@ -197,7 +197,7 @@ def chosen_variants(
     wanted: Sequence[str],
     has_succeeded: Callable[[int], bool],
 ) -> frozenset[int]:
-    """Like `chosen_indexes`, for a multiplied list with an `id` column.
+    """Like `chosen_indexes`, for a list with an `id` column and several rows for each task.
 
     An `id` stands for its unsuccessful variants, and one of `TaskTemplate.row_ids` for that row.
     """

@@ -1,6 +1,7 @@
 """Checks the keyword arguments of `run_batch`, `resume` and `retry`, which mirror the flags.
 
-A flag's keyword is its name with underscores. The name that `submit` has for it also works.
+A flag's keyword is its name with underscores. Its *term*, the name that `submit` has for it, also
+works. Each keyword has a *reader*, such as `_count`, which checks a value and converts it.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ _SHELL_OPERATORS: Final = frozenset({"|", "||", "&", "&&", ";", "<", ">", ">>", 
 
 
 def _wrong_type(name: str, expected: str, value: object) -> ConfigError:
-    found = type(value).__name__  # The value may be a key.
+    found = type(value).__name__  # The value itself is not shown, because it may be an API key.
     return ConfigError(f"{name}: expected {expected}, found {found}", code="MX1006")
 
 

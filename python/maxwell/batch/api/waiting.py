@@ -81,7 +81,10 @@ def run_to_end(node: SyncNode, work: Submission, name: str, display: RunDisplay)
 
 
 def _wait(node: SyncNode, name: str, display: RunDisplay) -> Process:
-    """Draws from the caller's thread, so that a notebook puts the line in the caller's cell."""
+    """Shows progress until the batch ends, which a second thread waits for.
+
+    The caller's thread draws, so that a notebook puts the line in the caller's cell.
+    """
     has_ended = threading.Event()
 
     def await_end() -> None:

@@ -116,7 +116,7 @@ def _recomputed(evidence: ScoreEvidence, audit: Audit) -> SignedScore:
 
 
 def _pilot_filter(evidence: ScoreEvidence) -> Callable[[int], bool]:
-    """Returns the test for a pilot's rows. With an impossible shuffle, every row must have run."""
+    """Returns whether an index is in the pilot. A shuffle that cannot fit the list excuses none."""
     progress = evidence.progress
     if progress.tasks_max is not None and (shuffle := progress.shuffle) is not None:
         shuffled_rows = shuffle.tasks * shuffle.rows_per_task
@@ -169,7 +169,7 @@ def recomputed_pick(
 
 
 def _is_possible(progress: BatchProgress, totals: BatchTotals) -> bool:
-    """Also keeps a status from demanding more work than its tasks justify."""
+    """Returns whether a pick's settings fit the signed totals, which also bounds the work on it."""
     assert progress.pick is not None, "BUG: the batch picks nothing"
     if progress.pick.margin is not None and progress.pick.margin <= 0:
         return False

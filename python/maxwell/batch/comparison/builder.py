@@ -1,4 +1,8 @@
-"""Compares later runs with the first, on the rows that all share."""
+"""Compares later runs with the first, on the rows that all share.
+
+The runs are presented to `ComparisonBuilder` as one batch with a further varied column, `run`. So
+`_add_runs` interleaves their rows: for each task and each *place* within it, one from every run.
+"""
 
 from __future__ import annotations
 
@@ -81,8 +85,8 @@ class RunComparisonBuilder(ComparisonBuilder):
         later_rows = [Rows(row for _, row in self._kept_rows(run)) for run in later]
         sizes = [rows_per_task(run.progress.vary) for run in self._runs]
         for index, (task, first_row) in enumerate(self._kept_rows(first)):
-            # A row's `number` is that of its task, and its `place` is its variant and repetition.
-            # `tasks` and `places` give both for each run, or are None unless all runs have them.
+            # `number` and `place` are the row's task, and its variant and repetition, in the first
+            # run. `tasks[at]` and `places[at]` are the same in the run at position `at`.
             number, place = divmod(index, sizes[0])
             tasks, places = self._matches.tasks.get(number), self._matches.places.get(place)
             if tasks is None or places is None:
@@ -113,7 +117,7 @@ class RunComparisonBuilder(ComparisonBuilder):
             tally.has_default_energy |= name in old
 
     def _ranked(self, counts: Counts, scale: GradeScale | None) -> list[ComparedGroup]:
-        """Keeps the runs in their order, and adds the changes."""
+        """Keeps the runs in their order, and adds the tasks that each has fixed and broken."""
         first = self._runs[0].name
         ranked = self._groups_from({self._columns[0]: first}, counts, scale)
         by_values = {group.values: group for group in ranked}

@@ -2,8 +2,9 @@
 
 A task has a *row* for each variant and repetition, and the row's *run* is its score without extra
 tries, or None if it has none. A task is compared only if all of its rows have a score, and then
-goes into `Counts.tallies`. `Counts.attempted` also has the other tasks that have started, to bound
-what they could still score.
+goes into `Counts.tallies`, by the *group* of each row. `Counts.attempted` also has the other tasks
+that have started, to bound what they could still score. A varied value that never gets a score,
+such as a misspelt model, would exclude every task, so its rows are `left_out` instead.
 """
 
 from __future__ import annotations
@@ -221,8 +222,8 @@ def _is_attempted(rows: Sequence[Row]) -> bool:
 def _values_without_scores(rows: Sequence[Row]) -> list[Value]:
     """Returns the varied values that were tried, but never got a verdict while others did.
 
-    Each would keep every task out. Without it, the comparison is that of a batch that never
-    listed it. A single combination is not left out, because pooled groups would then differ.
+    The comparison is then that of a batch that never listed them. A single combination of values is
+    never left out, because groups that pool several variants would then pool different ones.
     """
     tried: set[Value] = set()
     scored: set[Value] = set()

@@ -1,7 +1,11 @@
 """Compares a batch's tasks by the values of some columns, reading each row once.
 
 A task has a *row* for each variant and repetition, and the rows with equal values in those columns
-form a *group*. With a *pick* (`--pick`), a variant has run only the tasks that it needed.
+form a *group*. `add` keeps a reduced copy of each row. `comparison` then sums those by group
+(`Counts`), ranks the groups (`_ranked`), and adds the notes that qualify the figures.
+
+Each group's difference is normally from the best group. With a *pick* (`--pick`), a variant has run
+only the tasks that it needed, and differences are from a *baseline*, the chosen variant's group.
 """
 
 from __future__ import annotations
@@ -153,8 +157,8 @@ class ComparisonBuilder:
     ) -> list[ComparedGroup]:
         """Ranks the groups, so that each differs from the one with the `chosen` values.
 
-        Only groups that agree in all other columns are ranked together. Unless `is_first`, the best
-        of them leads instead of the chosen one.
+        With the columns `topic, model` and the chosen model `a`, the baseline of `(maths, b)` is
+        `(maths, a)`. Groups that share a baseline are ranked together, and it leads if `is_first`.
         """
         parts: dict[Group, list[GroupTally]] = {}
         for values, tally in counts.tallies.items():

@@ -69,11 +69,12 @@ def comparison_page(
     sizes = [rows_per_task(run.progress.vary) for run in runs]
     changes = [group.changes for group in comparison.groups if group.changes]
     changed = {name for one in changes for name in (*one.fixed, *one.broken)}
+    # The page lists the fixed and broken tasks first, and as many as `runs_max` rows allow.
     chosen = sorted(matches.tasks, key=lambda task: builder.task_names[task] not in changed)
     del chosen[max(1, runs_max // sum(sizes)) :]
     parts: list[PageContents] = []
     for at, (run, publication) in enumerate(zip(runs, publications, strict=True)):
-        wanted = {matches.tasks[task][at] for task in chosen}
+        wanted = {matches.tasks[task][at] for task in chosen}  # Their positions in this run's list.
         rows = page_rows(run.batch, run.progress.count)
         rows = (row for row in rows if (row.index - 1) // sizes[at] in wanted)
         parts.append(
@@ -81,7 +82,7 @@ def comparison_page(
         )
 
     columns = [name for name in parts[0].summary.columns if name not in withheld]
-    tasks: list[ListedTask] = []
+    tasks: list[ListedTask] = []  # The chosen tasks for which every run's part has had room.
     for task in sorted(chosen):
         listed = [
             part.tasks.get(at + 1) for part, at in zip(parts, matches.tasks[task], strict=True)
@@ -166,7 +167,7 @@ def _summary(
 
 
 def _scores(run: ComparedRun) -> Iterator[Score]:
-    """Yields those behind the run's own score, whichever tasks the page lists."""
+    """Yields the score of each row that the run's own score counts, even if the page omits it."""
     for row in run.batch.tasks():
         if run.progress.is_listed(row):
             yield row.result.score

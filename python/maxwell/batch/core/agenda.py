@@ -1,7 +1,9 @@
 """Orders a batch's queued jobs: judges of finished attempts, then attempts. Repeats are delayed.
 
-A task that the host has repeatedly killed for lack of memory must run alone. It comes last, so that
-the other tasks never wait for the batch to empty.
+A queued task passes through up to three waits before `take` starts it. It is in `_lone_tasks` if
+the host has repeatedly killed it for lack of memory, and so it must run alone. It then comes last,
+so that the others never wait for the batch to empty. A repeat waits in `_delayed`. Once ready, the
+task is in `_waiting_judges` if only its judge is to run, and otherwise in the `TaskQueue`.
 """
 
 from __future__ import annotations

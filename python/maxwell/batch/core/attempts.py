@@ -143,7 +143,7 @@ def _confirmed(bill: ModelBill) -> JudgeCost:
 
 
 def _with_judge_cost(work: AttemptWork, exited: Process) -> AttemptWork:
-    """Adds a job that ran only the judge. Unless it was cut short, it replaces the last run."""
+    """Counts a judge-only job as the judge's latest run, or as a replaced one if it was cut off."""
     latest, replaced = _judge_cost(exited), work.judge_cost
     if not exited.judging or exited.judging.exit_code is None:
         latest, replaced = replaced, latest
@@ -178,7 +178,7 @@ def _judged_again(attempt: TaskAttempt, exited: Process, judgement: Judgement) -
     attempt = replace(attempt, work=work)
     if attempt.exit_code == NOT_SCORED and exited.cause in _INTERRUPTS:
         return attempt  # The judge's error says more than the end of its repeat.
-    if not (_has_verdict(exited) or _is_hindrance_to_blame(attempt, exited)):
+    if not (_has_verdict(exited) or _is_hindrance_to_blame(attempt, exited)):  # It keeps waiting.
         limits = with_reached_limit(work.reached_limits, exited)
         attempt = replace(attempt, work=replace(work, reached_limits=limits))
         return _with_judgement(attempt, replace(judgement, verdict="interrupted"))
@@ -186,7 +186,7 @@ def _judged_again(attempt: TaskAttempt, exited: Process, judgement: Judgement) -
 
 
 def with_verdict(attempt: TaskAttempt, judgement: Judgement) -> TaskAttempt:
-    """Ends an attempt's wait for its judge."""
+    """Ends an attempt's wait for its judge. The work's hindrance, if any, replaces a rejection."""
     work = attempt.work
     assert work is not None, "BUG: there was nothing to judge"
     if judgement.verdict != "solved":
@@ -196,7 +196,7 @@ def with_verdict(attempt: TaskAttempt, judgement: Judgement) -> TaskAttempt:
 
 
 def withheld(attempt: TaskAttempt, *, is_judge: bool) -> TaskAttempt:
-    """Returns an unsolved attempt without its verdict, while its crash may be the set-up's."""
+    """Moves a rejection to `work.withheld`, since a broken set-up may have caused the crash."""
     if attempt.verdict != "unsolved" or attempt.work is None:
         return attempt
     rejection = _judgement_in(attempt)
@@ -290,7 +290,7 @@ def _concluded(result: TaskResult) -> TaskResult:
 
 
 def as_interrupted(attempt: TaskAttempt) -> TaskAttempt:
-    """Withdraws an attempt's verdict and what depends on it, but keeps its cause."""
+    """Withdraws an attempt's verdict and its grade, but keeps its cause."""
     return _with_judgement(attempt, replace(_judgement_in(attempt), verdict="interrupted"))
 
 

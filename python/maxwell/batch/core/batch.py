@@ -3,6 +3,10 @@
 Each task has a *result*, with its attempts, and the *cursor* has the batch's counts. If results
 are missing (not `is_recorded`), only the counts are kept. The *total* is `--total-spend-max`. A
 batch with a *pick* runs only the attempts that help to choose one variant.
+
+Three checks keep a broken judge from spoiling the score. `CrashStops` withholds verdicts while all
+jobs crash alike. `new_judge_check` starts no attempt until a new judge has seen the earlier work.
+An answer on which the judge keeps reaching a limit is rejected only once `has_judge_finished`.
 """
 
 from __future__ import annotations
@@ -282,7 +286,7 @@ class Batch:
         if judged is not None and not attempt.awaits_judge:
             self.cursor.failures_in_row = 0  # The judge works, and no command has run.
         elif not (blames_node or is_repeated(result) or self._blames_work(judged, attempt)):
-            self.cursor.count_in_row(result)
+            self.cursor.count_in_row(result)  # Neither the node nor one answer explains a failure.
             if result.outcome != "succeeded" and self.queued > 0:
                 self._apply_stop_rules(exited, result)
         self._conclude()
@@ -294,9 +298,9 @@ class Batch:
         self._agenda.release_lone_task(self.config.count)
 
     def _blames_work(self, judged: TaskAttempt | None, attempt: TaskAttempt) -> bool:
-        """Returns whether a judge that may accept other work has failed on the same attempt again.
+        """Returns whether a judge's repeated failure on `judged` may be the fault of that answer.
 
-        Such attempts come first in each run, which would never get past them if they could stop it.
+        It must not count towards a stop, or each resume would stop at the same waiting answers.
         """
         if is_known_to_reach_limit(judged) and attempt.cause == "judge_failed":
             return True  # Only other work can show whether the judge is to blame.
@@ -329,7 +333,7 @@ class Batch:
         return result
 
     def _queued_if_possible(self, index: int, result: TaskResult, queued: TaskResult) -> TaskResult:
-        """Returns `queued`, or else `result`, which stays unscored if it misses a step."""
+        """Returns `queued`, or `result` if no job can follow. A missed step leaves it unscored."""
         if queued.outcome != "queued" or self._may_requeue(index):
             return queued
         if result.score == "unsolved":
@@ -407,9 +411,9 @@ class Batch:
     def _check_judge(self, attempt: TaskAttempt, exited: Process | None) -> None:
         """Records what a job shows about the judge: that it works, or keeps failing alike."""
         cursor = self.cursor
-        # A judge that finds no work has not shown that it can judge any.
+        # A judge that finds no work to judge has not shown that it can judge any.
         judging = None if exited is None or exited.error_kind == "work" else exited.judging
-        # Neither has one that crashes after a failed command, which `crash_checks` ignores.
+        # Nor has a judge that crashes after a failed command, since `crash_checks` ignores that.
         is_unexamined = bool(judging and judging.crash and not judging.command.is_clean)
         if judging and judging.has_verdict and attempt.obstacle != "crash" and not is_unexamined:
             self.note_verdict(attempt)

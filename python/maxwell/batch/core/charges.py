@@ -4,6 +4,9 @@
 model call separately, so a lost node leaves them with different amounts. The ledger is right,
 because no call is sent before it has the reservation. `apply_correction` is for a local job whose
 calls a crash has interrupted. A cost is *unconfirmed* while it is only the call's reservation.
+
+Both compute a `change`, with the difference in each of `_BILL_FIELDS`, and add it wherever the cost
+was counted: to the task's result, its attempts and their steps, and the batch's bills and totals.
 """
 
 from __future__ import annotations
@@ -45,7 +48,7 @@ def apply_charges(results: TaskResults, cursor: BatchCursor, index: int) -> bool
     cursor.models = _changed_models(old_models, change)
     _change_totals(cursor, change)
 
-    if provisional := results.provisional(index):  # `correct` must also undo this change.
+    if provisional := results.provisional(index):  # `cluster_exits.correct` must undo this too.
         removed = Bill((*old_models, *(one.negated() for one in cursor.models))).models()
         bill = Bill((*(one.negated() for one in removed), *provisional.counted.models))
         used_uj = provisional.counted.used_uj + change["energy_uj"]
@@ -136,8 +139,8 @@ def _split_change(
 ) -> dict[int, dict[str, int]]:
     """Divides a correction among the attempts, by position.
 
-    The ledger does not name attempts. One of them gets the correction, and the others give up
-    the unconfirmed cost that the correction removes beyond that attempt's own.
+    The ledger does not name attempts, so `_misbilled_attempt` gets all that it can take. If 8 cents
+    of unconfirmed cost are refunded and it has only 5, the others give up the remaining 3.
     """
     misbilled = _misbilled_attempt(history, change["unconfirmed_microusd"])
     rest = dict(change)

@@ -3,6 +3,9 @@
 The judge has one check, and the command has one for each variant and step of `--escalate`. While a
 check has seen only one error, its verdicts are withheld. `CRASHES_MAX` crashes stop it, and any
 other result shows that it `works`.
+
+`examine` sees each job before its result is stored, and only notes the new state of a check in
+`_changes`. `conclude` then acts on those: it releases withheld verdicts, or cancels the queue.
 """
 
 from __future__ import annotations
@@ -60,16 +63,17 @@ class CrashStops:
             return result
         number = before.next_attempt if judged is None else judged.number
         attempt = next(one for one in result.history if one.number == number)
+        # The task's previous job that has run shows whether a crash is new for this task.
         earlier = judged or next((one for one in reversed(before.history) if one.pid), None)
         ran_to_its_end = attempt.work is not None and attempt.work.command.is_clean
         has_verdict = attempt.verdict != "interrupted"
-        has_lacked = exited.error_kind in ("variable", "file")  # Its environment lacked one.
+        has_lacked = exited.error_kind in ("variable", "file")  # A variable or a file was missing.
         tests_command = judged is None and (ran_to_its_end or has_verdict or has_lacked)
         if tests_command:
             crash = None if ran_to_its_end else command_crash(batch.config, exited)
             if self._add(self._key(index, attempt.step), index, crash, earlier):
                 return with_attempt(result, withheld(attempt, is_judge=False))
-        had_work = ran_to_its_end and exited.error_kind != "work"
+        had_work = ran_to_its_end and exited.error_kind != "work"  # The judge found an answer.
         tests_judge = attempt.verdict == "solved" or (has_verdict and had_work)
         if exited.judging and tests_judge and self._add(JUDGE, index, judge_crash(exited), earlier):
             return with_attempt(result, withheld(attempt, is_judge=True))
@@ -122,7 +126,7 @@ class CrashStops:
         if not self._changes:
             return False
         if cursor.cancellation is not None and cursor.cancellation == self._cancellation():
-            cursor.restore_queue()
+            cursor.restore_queue()  # These checks had cancelled it, and decide again below.
             cursor.is_judge_suspect = False
         changes, self._changes = self._changes, {}
         for key, check in changes.items():

@@ -168,7 +168,7 @@ class BatchCursor(msgspec.Struct):
 
     def start(self, turn: int) -> int:
         """Makes a queued task active, and returns its index. Any that it overtakes are requeued."""
-        # If the task was itself requeued, this subtracts one.
+        # With `last_index` 3, turn 6 requeues 4 and 5, while turn 2 takes one out of `requeued`.
         self.requeued += max(0, turn - self.last_index) - 1
         self.last_index = max(self.last_index, turn)
         self.active.add(index := self.index_at(turn))
@@ -204,7 +204,7 @@ class BatchCursor(msgspec.Struct):
         return self.pick is not None and self.pick.has_ended
 
     def current(self, index: int, stored: TaskResult) -> TaskResult:
-        """Replaces the outcome of a task that is active, or has not been tried again yet."""
+        """Returns a stored result with its present outcome, such as active, queued or cancelled."""
         undecided = replace(stored, cause="", reason="", exit_code=None)
         if index in self.active:
             return replace(undecided, outcome="active")
@@ -212,7 +212,7 @@ class BatchCursor(msgspec.Struct):
             return stored
         turn = self.turn_of(index)
         is_counted = turn <= self.last_index or index in self.silent
-        if is_counted and stored.outcome != "queued":
+        if is_counted and stored.outcome != "queued":  # This run is done with it.
             return stored
         cancellation = _SKIPPED if self.has_picked else self.cancellation
         if 0 < self.index_max < turn:
@@ -403,7 +403,7 @@ class BatchCursor(msgspec.Struct):
             self.add_failure(index, exited, result)
 
     def count_in_row(self, result: TaskResult) -> None:
-        """Extends or ends the run of failures with the latest job."""
+        """Updates `failures_in_row` with the latest job. A lost or stopped node leaves it as is."""
         lacks_only_results = result.cause == "results_missing" and not result.exit_code
         if result.outcome == "succeeded" or lacks_only_results:
             self.failures_in_row = 0  # The program works.

@@ -106,7 +106,11 @@ class StepQueues:
         return f"the next attempt costs about {format_cost(cheapest)}"
 
     def _next_step(self, config: ProcessConfig, spending: Spending) -> int | None:
-        """Returns the best step whose attempt the total covers beside the running ones, or None."""
+        """Returns the best step whose attempt the total covers beside the running ones, or None.
+
+        Under a hard total, a first step starts if `CostSamples` shows that it can finish. Failing
+        that, an attempt must fit beside a reserve for the running ones, and be among the `trusted`.
+        """
         ranked = self._ranked(config.count)
         if (limit := config.total_spend_max_microusd) is None:
             return ranked[0]
@@ -132,7 +136,7 @@ class StepQueues:
         return step if self._running[step] < trusted else None
 
     def _fits(self, step: int, cost_microusd: int, left_microusd: int) -> bool:
-        """Returns whether an attempt fits. An untried step must not starve earlier ones."""
+        """An untried step counts as very costly while earlier ones have work, so they keep room."""
         result = self._cursor.steps[step].result
         has_earlier_work = any(self._running[n] or self._waiting[n] for n in range(step))
         if has_earlier_work and not (result.solved or result.unsolved):
@@ -173,7 +177,7 @@ class StepQueues:
         )
 
     def _costs_microusd(self, spent_microusd: int) -> list[int]:
-        """Estimates an attempt's cost on each step. One without results costs at least the last.
+        """Estimates an attempt's cost on each step. An untried step costs at least the one before.
 
         The first attempts to end are the cheap ones, so what the others have spent counts as well.
         """

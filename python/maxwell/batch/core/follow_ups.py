@@ -59,7 +59,7 @@ def followed_up(
     if reached_limit_of(exited) and needs_second_run(waiting):  # The judge has met a limit.
         return replace(result, outcome="queued", follow_ups=result.follow_ups + 1)
     if waiting is not None and exited.judging and exited.judging.had_setback:  # As by a pause.
-        return _repeated(result, 0 if judged is None else before.repeats)
+        return _repeated(result, 0 if judged is None else before.repeats)  # A judge counts from 0.
     if _is_left_to_batch(config, result, exited, blames_node=blames_node):
         if exited.cause == "host_memory":
             return _after_memory_kill(result)
@@ -87,7 +87,7 @@ def after_verdict(config: JobRequest, result: TaskResult) -> TaskResult:
 def _waits_after_loss(result: TaskResult) -> bool:
     """Returns whether a task whose work is gone needs a `resume` to pay for it again.
 
-    That is so if only its judge was to be replaced, or if every repeat has lost its work too.
+    It does if the user asked only to judge that work again, or if every repeat has lost its own.
     """
     last = result.history[-1].work
     if last is not None and last.is_abandoned and last.replaced:

@@ -9,6 +9,7 @@ is the furthest turn that any has reached, and the earlier rows that have not st
 
 A row that has started is always finished. After that comes the *warm-up*, each variant's first
 tasks, and then the variant whose number of tasks is furthest below its *weight* from `pick_rule`.
+Below, a `number` is that of a variant, and `_table.columns[number]` has its results.
 """
 
 from __future__ import annotations
@@ -125,7 +126,7 @@ class PickQueue:
 
     def _first_untaken(self, number: int) -> int:
         """Returns the turn of a variant's next row, which may be past the end of the list."""
-        offsets = self._table.columns[number].offsets
+        offsets = self._table.columns[number].offsets  # The places of its rows within each task.
         task, repetition = divmod(self._started_rows[number], len(offsets))
         return task * self._table.rows_per_task + offsets[repetition] + 1
 
@@ -215,7 +216,7 @@ class PickQueue:
         number = self._next_variant()
         if max(1, costs[number]) > left:
             return False
-        # Each ended row lets its variant run one more job, and the other jobs may be costly.
+        # A variant may run one job for each row whose cost is known. `first_jobs` bounds the rest.
         unproven = sum(max(0, count - self._paid[n].rows) for n, count in self._running.items())
         is_proven = self._running[number] < self._paid[number].rows
         return is_proven or unproven < first_jobs(config, left, ASSUMED_COST_MICROUSD)

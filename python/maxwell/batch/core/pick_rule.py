@@ -111,6 +111,7 @@ def assess(pick: Pick, table: PickTable, tasks: int) -> Assessment:
         if number == choice:
             continue
         is_cheaper = belief.cost < beliefs[choice].cost
+        # The variant is ruled out if `other` is clearly more than `needed` ahead of it.
         other, needed = (leader, margin) if is_cheaper else (choice, -margin)
         variance = belief.variance + beliefs[other].variance
         z = (beliefs[other].mean - belief.mean - needed) / sqrt(variance)
@@ -172,7 +173,7 @@ def _beliefs(
     beliefs: dict[int, _Belief] = {}
     for number, column in columns.items():
         totals = column.totals[-1]
-        squares = max(0.0, totals.squares - totals.score * totals.mean)
+        squares = max(0.0, totals.squares - totals.score * totals.mean)  # The squared deviations.
         # One imaginary task keeps equal results from looking certain.
         noise = (1 - correlation) * (squares + span * span / 2) / (totals.tasks + 1)
         size = totals.tasks + PRIOR_TASKS
@@ -202,7 +203,11 @@ def _sum_of_squares(values: Iterable[float]) -> float:
 
 
 def _corrected_means(columns: dict[int, Column], correlation: float) -> dict[int, float]:
-    """Subtracts from each mean how much better than usual the variants ahead did on its tasks."""
+    """Subtracts from each mean the `luck` of having run easy tasks (step 1).
+
+    If A averages 0.5 over 40 tasks but 0.7 over the first 10, then those are easy. So B, which has
+    run only those, loses a part of that gain of 0.2. The variants with most tasks go first.
+    """
 
     def counted(number: int) -> int:
         return len(columns[number].scores)

@@ -108,9 +108,9 @@ def _has_only_discarded_tries(result: TaskResult) -> bool:
 def _renewed_tasks(vary: Vary, tasks: Iterable[tuple[int, TaskResult]]) -> set[int]:
     """Returns the rows whose next attempt a pick counts in place of their discarded tries.
 
-    Those are the rows of a variant that has given no answer since its first such row, and so was
-    broken. One that declines only some answers would gain by new tries. The tasks come in the order
-    of their turns.
+    A variant with no score since its first discarded row was broken, and may have been repaired.
+    A variant that declines only some tasks gets no new tries, which would raise its score unfairly.
+    `tasks` must be in the order of their turns.
     """
     numbers = variant_numbers(vary)
     discarded = defaultdict[int, set[int]](set)
@@ -202,7 +202,8 @@ class NextRun:
         self._plan_pick(ended)
         self._changed = PackedResults()  # The results that `start` will store.
         self._has_new_judge = request.has_new_judge or request.has_changed_judge
-        # A plain retry, which `gives_tries`, judges kept attempts again only if the judge changed.
+        # A retry `gives_tries` to all unsolved tasks, unless it names some or the judge is suspect.
+        # Passing the same judge again rejudges kept work only in a resume or after that suspicion.
         gives_tries = request.command == "retry" and not (ended.is_judge_suspect or request.chosen)
         self._judges_again = request.has_changed_judge or (
             request.has_new_judge and not (gives_tries or request.chosen)
@@ -229,6 +230,7 @@ class NextRun:
         self._cursor.earlier_failures = self._cursor.failed
         self._plan_checks(ended)
         has_same_rows = ended.tasks_max == self._cursor.tasks_max and not request.adds_rows
+        # An ended pick with the same rows and settings has `has_work` only if it wants a job.
         self._repeats_pick = ended.has_picked and has_same_rows and not self.changes_pick
 
     def _planned(self) -> Iterator[tuple[int, TaskResult]]:

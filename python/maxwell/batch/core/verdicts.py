@@ -1,7 +1,9 @@
 """Decides the verdict of an attempt from its job's final status.
 
 An attempt is *solved* if its job succeeded. If the job failed, `fair_chance` says whether the
-attempt is *unsolved*, or *interrupted* because something else was to blame.
+attempt is *unsolved*, or *interrupted* because something else was to blame. `judgement_of` adds why
+(`failure_of`) and what to remedy (`obstacle_of`). A *blocker* is a limit or a bad key that stops
+the calls of all jobs. A *hindrance* is an interruption that replaces any judge's rejection.
 """
 
 from __future__ import annotations
@@ -184,6 +186,7 @@ def obstacle_of(config: ProcessConfig, exited: Process) -> Obstacle:
         return cast("Obstacle", bill.blocker)
     if exited.cause == "spend_max":
         return "other_limit" if config.own_spend_max_microusd is None else "spend_max"
+    # A refusal for lack of funds is the only kind that leaves `bill.refusal` empty.
     lacked_funds = bill.truncated or (bill.refused and not bill.refusal)
     if lacked_funds and exited.cause in _AFTER_A_LIMIT:
         return _reached_limit(config, bill, is_judge=exited.cause == "judge_failed")

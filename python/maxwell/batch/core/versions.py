@@ -2,6 +2,8 @@
 
 The *agent* is the batch's command. Reports list each *version*, with the number of tasks that were
 `scored_before` it. An *unplanned* one was edited during a run, without the user's consent.
+`code_digests` reads the `FoundCode` on disk, and a batch stores its `TrackedCode`. A resume adopts
+an edit through `with_agent` or `with_judge`, while `with_unplanned_agent` only lists one.
 """
 
 from __future__ import annotations
@@ -172,7 +174,7 @@ def is_env_file(path: str) -> bool:
 
 
 def _is_same(last: CodeVersion, new: CodeVersion) -> bool:
-    """Two versions with changed settings differ, unless the last is only the notice of an edit."""
+    """Changed settings make a version new, unless an unplanned `last` has already listed them."""
     known = last.changed_env if last.is_unplanned else ()
     return last.sha256 == new.sha256 and new.changed_env in ((), known)
 

@@ -120,6 +120,7 @@ def _open(root: Path, directory: TaskDirectory) -> RecordFile | None:
 
 
 def _take(file: RecordFile, base: Path, directory: TaskDirectory) -> None:
+    """Makes way if no job holds the lock, records this use, and ends with the shared lock."""
     if directory.is_per_attempt and file.try_lock(is_exclusive=True):
         make_way(file, directory)
     else:
@@ -135,7 +136,7 @@ def _take(file: RecordFile, base: Path, directory: TaskDirectory) -> None:
 
 
 def _share(file: RecordFile, directory: TaskDirectory) -> None:
-    """The tasks of one run may share any directory, and runs any that is not per attempt."""
+    """Takes the shared lock. Different runs may share only a directory that is not per attempt."""
     if not file.try_lock(is_exclusive=False):
         raise in_use_error(file)
     if directory.is_per_attempt and not _is_own(file.read(), directory.use):

@@ -157,8 +157,8 @@ def _is_outside(name: str, files: Ownership) -> bool:
 
 
 def _work_files(files: Ownership, names: Sequence[str]) -> Iterator[str]:
-    """Yields the paths that the judge reads, that jobs write, and that lack one of `names`."""
-    command = NamedPaths(files.judge_command)
+    """Yields the paths that the judge reads, that jobs write, and that lack a column of `names`."""
+    command = NamedPaths(files.judge_command)  # Only the judge's command line, without its scripts.
     if "cd" in command.programs:  # Relative paths could then lead anywhere.
         return
     written = {*map(shape, files.command_paths.written)}
@@ -169,7 +169,7 @@ def _work_files(files: Ownership, names: Sequence[str]) -> Iterator[str]:
         is_written = shape(name) in written or name in command.written
         if is_written or (_is_file(name, command) and not _exists(name, files)):
             yield name
-    # The judge's scripts may compute a path for each variant, but only if they name the variant.
+    # Now its scripts. If they mention the variant, a computed path may differ for each, and passes.
     text = "\n".join([files.judge_command[-1], *map(read_text, files.judge_code)])
     may_choose = _tells_apart(text, names)
     modules = (f"{module}.py" for module in files.judge_paths.modules)

@@ -152,8 +152,8 @@ class ModuleChanges:
         is_library, is_hidden = self._is_in_library(path), self._is_hidden(path)
         if fresh is None and _is_cached_property(path):  # It was computed at first use.
             return True
-        if fresh is None or current is None:
-            is_lazy_import = is_library and len(path) == 2
+        if fresh is None or current is None:  # The value was added or deleted.
+            is_lazy_import = is_library and len(path) == 2  # It is a variable of the module itself.
             return is_lazy_import or (is_hidden and (current is None or path[-1][0] != "item"))
         if is_hidden and current.kind in ("builtins.bool", "builtins.int"):
             return True
@@ -175,7 +175,11 @@ class ModuleChanges:
         return path[0][1] not in self._modules
 
     def _add(self, difference: _Difference) -> None:
-        """Records the `Change` for a difference, unless a job would arrive at the value itself."""
+        """Records the `Change` for a difference, unless a job would arrive at the value itself.
+
+        A provider's key or address becomes the job's own. A value that cannot be pickled is refused
+        unless it is a cache. A container is refilled in place, so that references to it stay valid.
+        """
         path, fresh, current = difference
         if current is None:
             self.changes.append(Change(path, "delete", None))
@@ -211,11 +215,11 @@ class ModuleChanges:
 
     def _is_edited(self, value: object, fresh: State, current: State) -> bool:
         """Returns True if a loader has rewritten a function, and raises if its file was edited."""
-        name, _, code = current.text.partition(" ")
+        name, _, code = current.text.partition(" ")  # A function's name, and its code's digest.
         if not isinstance(value, FunctionType) or current.parts is None or "<" in name:
             return False
         if not fresh.text.startswith(f"{name} ") or fresh.text.endswith(code):
-            return False
+            return False  # It is another function, or has the same code.
         if type(value.__globals__.get("__loader__")) is not SourceFileLoader:
             return True
         raise ConfigError(

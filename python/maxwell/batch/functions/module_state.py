@@ -129,21 +129,21 @@ class ModuleStates:
         return _digest(value) if self._is_opaque(value) else None
 
     def _routine(self, path: Path, value: Any) -> str | None:
-        """Names a function or a class. Returns None where the user's own one is defined."""
+        """Names a function or class. Returns None at a user's own definition, which is split."""
         module, name = (getattr(value, key, None) for key in ("__module__", "__qualname__"))
         holder = getattr(value, "__self__", None)
         if _is(value, FunctionType) and value.__globals__.get("__name__") in self._own:
             module = value.__globals__["__name__"]
-        if module not in self._own and path[0][1] not in self._own:
+        if module not in self._own and path[0][1] not in self._own:  # The path starts in a library.
             return ""  # Libraries patch each other on import.
         if _is(holder, random.Random) or hasattr(_kind(holder), "standard_normal"):
-            return f"{name} {_digest(holder)}"
+            return f"{name} {_digest(holder)}"  # A random generator's method includes its state.
         if _is(value, MethodType) and type(holder).__module__ in self._own:
             return None
         if module in self._own and _is(value, type | FunctionType):
             is_named = getattr(sys.modules.get(str(module)), str(name), None) is value
             if not is_named or path == (("module", module), ("variable", name)):
-                return None
+                return None  # No name leads to it, or this path is its definition.
         return f"{module}.{name}"
 
     def _is_opaque(self, value: Any) -> bool:

@@ -1,7 +1,9 @@
 """Turns the functions among a batch's options into a command, a judge and their packages.
 
 `terms` are those options by name. A column that only the judge reads becomes *judge-only*, which
-hides it from the job, unless the user has listed it in `reveal`.
+hides it from the job, unless the user has listed it in `reveal`. A function *reaches* the columns
+that its code names. If the command reaches `question` and the judge `question` and `solution`, then
+`solution` is the judge's *key*, and is hidden.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Groups a batch's rows by their task, and reads the outputs of every attempt."""
+"""Groups a batch's rows, which a page calls *runs*, by task, and reads each attempt's outputs."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ class TaskListBuilder:
         if not row.result.is_skipped and self._progress.is_listed(row):
             self.score_counts[row.result.score] += 1
             self._waiting.append(row)
-        if row.index % len(self._places) == 0 and self._waiting:
+        if row.index % len(self._places) == 0 and self._waiting:  # It is its task's last row.
             rows, self._waiting = self._waiting, []
             self.task_count += 1
             if self._take_room(rows):
@@ -175,7 +175,7 @@ class TaskListBuilder:
         )
 
     def _outputs(self, row: Task, attempt: TaskAttempt, known: TaskOutputs | None) -> TaskOutputs:
-        """Reads the log itself if a gap or a kill may have cut a secret in the `known` outputs."""
+        """Reads the log, unless the outputs are `known` and no gap or kill may cut a secret."""
         command = attempt.work.command if attempt.work else attempt
         was_stopped = command.cause not in ("", "exited")
         if known and not (was_stopped or _GAP in known.job + known.job_errors + known.judge):

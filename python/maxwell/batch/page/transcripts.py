@@ -68,9 +68,10 @@ class TranscriptBudget:
                 self._mark_missing(run)
 
     def _read(self, waiting: dict[str, Run]) -> None:
-        """Removes each run that gets its transcripts. Only the batch lists earlier attempts."""
+        """Gives `waiting` runs their transcripts, and removes them from it, until room runs out."""
         if self._is_full or not waiting:
             return
+        # The whole batch's transcript is read, because a job's own lacks its earlier attempts.
         for name, group in groupby(self._named_items(), key=lambda pair: pair[0]):
             if name not in waiting:
                 continue
@@ -84,6 +85,7 @@ class TranscriptBudget:
     def _named_items(self) -> Iterator[tuple[str, Exchange | CallGap]]:
         """Yields the batch's calls and gaps, each with the name of its run."""
         gaps: list[str] = []
+        # The final None yields the gaps that follow the last call.
         for exchange in chain(self._batch.transcript(on_gap=gaps.append), [None]):
             for gap in gaps:
                 name, _, reason = gap.partition(": ")

@@ -139,7 +139,7 @@ def _body(value: object) -> bytes:
 
 
 def _texts(log: list[Frame]) -> Iterator[list[int]]:
-    """Yields the positions of the frames that form each text of a log."""
+    """Yields the frames' positions for stdout, stderr, the notes, and both streams interleaved."""
     content = [place for place, one in enumerate(log) if not is_judge_start(*one)]
     streams = [[place for place in content if log[place][0] == one] for one in (STDOUT, STDERR)]
     notes = [place for place in content if log[place][0] == NOTE]
@@ -174,11 +174,11 @@ def _mask_word(log: list[Frame], places: range, stream: int, length_max: int) ->
     """Masks the first word of a stream, reading in the direction of `places`."""
     mask = REDACTED.encode()
     for place in (place for place in places if log[place][0] == stream):
-        data = log[place][1][:: places.step]
+        data = log[place][1][:: places.step]  # A step of -1 reverses it, to match its last word.
         if is_judge_start(*log[place]) or not (word := _WORD.match(data, 0, length_max)):
             return
         rest = (mask + data[word.end() :])[:: places.step]
         log[place] = (stream, rest) if rest else (STDOUT, b"")
-        mask, length_max = b"", length_max - word.end()
+        mask, length_max = b"", length_max - word.end()  # The word may go on in the next frame.
         if word.end() < len(data):
             return

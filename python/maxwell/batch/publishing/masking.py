@@ -1,4 +1,8 @@
-"""Replaces secrets and the author's paths in texts, in their pieces, and in decoded JSON."""
+"""Replaces secrets and the author's paths in texts, in their pieces, and in decoded JSON.
+
+`_masks` finds the run's own terms by `Search`, and other credentials by their form. `pieces`
+applies the masks, and `text`, `record` and `body` build on it. `require_clean…` checks the result.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +64,7 @@ class SecretFound(ConfigError):
 class Masker:
     """Masks the secrets and paths of some terms, and any `credentials` that are not `public`.
 
-    If the run `lacks_secrets`, because an earlier release recorded none, so is what looks like one.
+    A run of an earlier release `lacks_secrets`, so anything that looks like one is masked too.
     """
 
     def __init__(
@@ -200,7 +204,7 @@ class Masker:
         for start, end, label in sorted(found, key=lambda one: (one[0], -one[1])):
             if not masks or start >= masks[-1][1]:
                 masks.append((start, end, label.encode()))
-            elif end > masks[-1][1]:
+            elif end > masks[-1][1]:  # It overlaps the previous range, which grows to cover it.
                 masks[-1] = (masks[-1][0], end, REDACTED.encode())
         return masks
 

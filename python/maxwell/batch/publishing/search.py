@@ -2,6 +2,9 @@
 
 A run keeps a secret's *fingerprint*, and not its value: its length, its digest, and an *anchor*,
 which is a short hash of its first bytes. The digest is computed only where the anchor matches.
+
+`_escaped` searches the data as it is, as Base64 and as hex, and then again with each kind of escape
+decoded. Every search ends in `_exact`, and each decoding maps its hits back to the original bytes.
 """
 
 from __future__ import annotations

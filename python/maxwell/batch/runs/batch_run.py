@@ -111,11 +111,11 @@ class BatchRun:
 
         It changes nothing, and needs no key.
         """
-        while self._file.node_id and (state := self._state).has_runtime:
+        while self._file.node_id and (state := self._state).has_runtime:  # Its socket's directory.
             is_serving = state.pid is not None and state.is_in_use
             if is_serving and state.is_attended:
                 return True
-            if not is_serving and self._try_lock():
+            if not is_serving and self._try_lock():  # Nobody is starting a node or exporting.
                 self._dir.release()
                 break
             self._wait_for_other_command()
@@ -149,7 +149,7 @@ class BatchRun:
                 self._settings = replace(self._settings, sandboxes=sandboxes)
             else:
                 self._reopen()
-            was_interrupted = bool(self._file.node_id)
+            was_interrupted = bool(self._file.node_id)  # The last node's results have no export.
             state = self._begin(image_cache_max or self._settings.batch.image_cache_max)
             try:
                 if replay is not None:
@@ -189,6 +189,8 @@ class BatchRun:
     def _trusted_settings(self) -> RunSettings:
         """Returns verified settings, and sets `_is_converting` if the run's results are unsigned.
 
+        A run without signed settings is from an earlier release, and is *converted*: its settings
+        get a digest of its state, `converted_state`, which vouches for it until a node signs it.
         If the run's batch never started, this empties the directory, and raises `ConfigError`.
         """
         from maxwell.batch.runs.old_runs import converted_settings, state_digest, unsaved_state
@@ -460,7 +462,7 @@ class BatchRun:
             )
 
     def _fail_as_deleted(self) -> NoReturn:
-        """Completes the run around the database that its node has written again, if it has."""
+        """Reports a deleted run, and restores `_SMALL_FILES` if its node rewrote the database."""
         self._state.remove_runtime()
         problem = f"{self._dir.node} was deleted or moved while the run was active"
         if not (self._dir.node / state_dir.DATABASE_FILE).exists():

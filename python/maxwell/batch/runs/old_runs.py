@@ -1,7 +1,8 @@
 """Opens and converts the runs of releases 0.4.0 to 0.6.0, which have no signed settings.
 
 Their node ran in a directory beside the default state directory, and was copied to `node/` when it
-had stopped. The copy has a *seal* there: an empty file that is named after its digest.
+had stopped. The copy has a *seal* there: an empty file that is named after its digest. A killed run
+made no copy, and so has *unsaved state*. `converted_settings` trusts either a seal or such state.
 
 Release 0.4.0 kept no history, and no release up to 0.5.0 signed a score or saved result files.
 """

@@ -124,6 +124,7 @@ class SortedLines[T]:
         low, high = 0, self.size_bytes  # `low` is always the beginning of a line.
         while low < high:
             middle = (low + high) // 2
+            # Skip to the first line that begins at or after `middle`.
             start = low if middle == low else middle - 1 + len(self._line(middle - 1))
             line = self._line(start) if start < high else b""
             if line and is_before(self._decode(line)):

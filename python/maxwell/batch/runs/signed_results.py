@@ -102,7 +102,7 @@ def require_signed_results(files: RunFiles) -> None:
     if cut_files:
         for name in cut_files:
             (files.path / name).unlink()
-        # A pack may have a copy, which the file has hidden.
+        # A deleted file may have hidden a copy of its log in a pack, which is still unchecked.
         check_results(files, signer.public_key, may_lack_logs=True)
 
 
@@ -122,7 +122,7 @@ def check_results(
 ) -> SignedResults:
     """Verifies the tasks, settings, results, exits and logs, in constant memory.
 
-    With `cut_files`, an unflushed log that is cut short counts as lost, and its file is added.
+    With `cut_files`, an unflushed log that is cut short counts as lost, and joins that list.
 
     Raises:
         BadReceipt: for the first that was changed, added or removed.
@@ -281,7 +281,7 @@ def _missing_logs(
     cut_files: list[str] | None,
 ) -> Iterator[tuple[int, str]]:
     """Yields the process and the path of each log that is gone. All others must be as signed."""
-    folders = ("", TRANSCRIPTS_STREAM, CALLS_STREAM)
+    folders = ("", TRANSCRIPTS_STREAM, CALLS_STREAM)  # A process's output, transcript and calls.
     used = {one for one in folders if files.names(f"{NODE_DIR}/{LOGS_DIR}/{one}".rstrip("/"))}
     for pid, encoded in _signed_digests(signed, LOGS):
         digests = LogDigests.decode(encoded)

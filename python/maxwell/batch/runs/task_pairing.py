@@ -80,6 +80,7 @@ class TaskPairing:
 
     def __init__(self, lists: Sequence[PairedList]) -> None:
         columns = [one.own_columns for one in lists]
+        # All lists have `_columns`, and `_visible` has those of them that are not judge-only.
         self._columns = [name for name in columns[0] if all(name in own for own in columns)]
         hidden = {variable_name(name) for one in lists for name in one.judge_only}
         visible = [{name for name in own if variable_name(name) not in hidden} for own in columns]
@@ -87,8 +88,8 @@ class TaskPairing:
         self._is_exact = all(one.has_exact_values for one in lists)
         candidates = dict.fromkeys(one.id_column for one in lists if one.id_column in self._columns)
         self.id_column: Final = next((name for name in candidates if _is_unique(name, lists)), "")
-        self._digests: list[list[int]] = []
-        self._has_equal_tasks = False
+        self._digests: list[list[int]] = []  # For each list, the hash of each task's `_columns`.
+        self._has_equal_tasks = False  # Whether two tasks of one list differ only in position.
         self.positions: Final = [self._positions(one) for one in lists]
         has_same_columns = all(own == visible[0] for own in visible)
         is_ambiguous = self._has_equal_tasks and not has_same_columns

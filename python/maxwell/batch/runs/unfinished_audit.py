@@ -83,7 +83,7 @@ def is_unfinished(files: RunFiles) -> bool:
             code="MX1002",
             hint=f"wait for it to end, or run `maxwell why --run {shlex.quote(str(path))}`",
         )
-    if (path / STAGING_DIR).is_dir():
+    if (path / STAGING_DIR).is_dir():  # An export was under way, and its status file comes last.
         has_export = (path / STATUS_FILE).exists()
     else:
         has_export = any((path / name).exists() for name in EXPORTED_PATHS)
