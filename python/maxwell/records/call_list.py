@@ -185,7 +185,7 @@ class CallMerger:
         reserved = self._unfinished.get(key := (call.sandbox, call.number))
         if reserved is None or _identity(reserved) != _identity(call):
             return self._awaited.pop(_identity(call), None)
-        if reserved.start_id == attempt:  # Earlier releases gave no step a `start_id`.
+        if reserved.start_id == attempt:  # `add` made this ID up: the log is of an earlier release.
             return None
         return self._unfinished.pop(key)
 

@@ -345,5 +345,4 @@ def _create(path: Path) -> Sink:
 
 
 def _error_text(error: OSError) -> str:
-    """Returns the operating system's message for an error."""
     return os.strerror(error.errno) if error.errno is not None else str(error)

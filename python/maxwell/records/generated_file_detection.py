@@ -104,7 +104,7 @@ def run_files(directory: Path) -> list[Path]:
     """
     unrecognized: dict[str, str] = {}
     found: list[Path] = []
-    fleets: dict[str, set[str]] = {}
+    fleets: dict[str, set[str]] = {}  # The process names that a file lists, by the file's name.
     for entry in sorted(directory.iterdir()):
         is_earlier = EARLIER_RUN.fullmatch(entry.name) and stat.S_ISDIR(entry.lstat().st_mode)
         if entry.name == OUTPUT_DIR or is_earlier:

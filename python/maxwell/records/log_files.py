@@ -91,7 +91,7 @@ class LogPosition:
     """A position in a log, as the number of data bytes and frames that precede it per stream."""
 
     def __init__(self) -> None:
-        self.bytes = [0, 0, 0]
+        self.bytes = [0, 0, 0]  # Both lists are indexed by `NOTE`, `STDOUT` and `STDERR`.
         self.frames = [0, 0, 0]
 
     @property
@@ -120,6 +120,9 @@ class LogPosition:
 class LogWriter:
     """Writes, measures, packs and deletes process logs.
 
+    A log `has_begun` from its first `write` or `continue_log` until `forget`, at its process's
+    exit. Once that exit is durable, `finish` lets a later `pack` move the log into a pack.
+
     Args:
         directory: the log directory; created if missing.
         bytes_max: maximum log size of a process without an attached client.
@@ -133,7 +136,7 @@ class LogWriter:
         self._directory = directory
         self._lengths: dict[int, int] = {}
         """The size of each log's current segment."""
-        self._positions: dict[int, LogPosition] = {}
+        self._positions: dict[int, LogPosition] = {}  # The end of each log, over all its segments.
         self._bytes_max = bytes_max
         self._attached: set[int] = set()
         self._packs = LogPacks(directory)
@@ -186,7 +189,7 @@ class LogWriter:
             self.delete(pid)
             self.write_errors[pid] = f"failed to copy the earlier log: {error.strerror}"
         else:
-            self.continue_log(pid, pid)
+            self.continue_log(pid, pid)  # With one PID, this only reads the log's end from disk.
 
     def has_begun(self, pid: int) -> bool:
         """Returns whether anything was logged for a running process, or failed to be."""
@@ -335,7 +338,6 @@ class LogWriter:
         self._packs.remove(pid)
 
     def delete(self, pid: int) -> None:
-        """Deletes a process's log, if it has one."""
         with suppress(OSError):
             self._packs.remove(pid)
         for segment in self._segments(pid):

@@ -1,4 +1,9 @@
-"""The record of one model call (`CallRecord`), and `Bill`, which sums them into `ModelBill`s."""
+"""The record of one model call (`CallRecord`), and `Bill`, which sums them into `ModelBill`s.
+
+`Bill.add` turns a call into counts for its model. `ModelBill.merged` adds two bills, as `total`
+does over all models: numbers are summed, and `_TEXTS` come from the later one. A `cost_source`
+names a price's source, and may go on with *labels* that qualify it: `own table; without fees`.
+"""
 
 from __future__ import annotations
 
@@ -598,7 +603,6 @@ class Bill:
         return key
 
     def models(self) -> list[ModelBill]:
-        """Returns a bill for each model."""
         return list(self._models.values())
 
 

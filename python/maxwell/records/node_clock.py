@@ -9,6 +9,9 @@ step, even one that happened while the daemon was stopped. This module derives t
 
 The date is delayed because keeping the latest time ever seen would make one wrong reading last
 forever, and never following would keep a clock that was wrong at boot.
+
+If the system clock jumps an hour ahead, `_observe` begins a `Period` with an offset that is an hour
+larger. The date keeps its own offset, until `settle` is called at least 15 minutes later.
 """
 
 from __future__ import annotations
@@ -99,7 +102,6 @@ class NodeClock:
         return self.steady_ns() + self.state.date_offset_ns
 
     def now_s(self) -> float:
-        """Returns the date in seconds."""
         return self.now_ns() / NS_PER_S
 
     def timestamp_ns(self) -> int:
@@ -155,5 +157,5 @@ class NodeClock:
                 periods.remove(min(periods[1:-1], key=lambda one: one.end_ns - one.start_ns))
             periods.append(Period(last.end_ns, now_ns, wall_ns - now_ns))
             self.state.stepped_ns = now_ns
-        last.end_ns = now_ns
+        last.end_ns = now_ns  # After a step, both periods cover the time since the last reading.
         return periods[-1]

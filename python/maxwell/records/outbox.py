@@ -2,7 +2,8 @@
 
 A chunk is written to the segment files after its transaction commits, and is deleted from the
 database after the files are synced. After a crash, the daemon rewrites the remaining chunks.
-Chunks are committed, written and synced in the order of their keys, so one key marks each stage.
+Chunks are committed, written and synced in the order of their keys, so one key marks each stage:
+`on_commit` advances `_committed`, `flush` then `_written`, and `_begin_sync` then `_syncing`.
 """
 
 from __future__ import annotations

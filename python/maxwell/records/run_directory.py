@@ -247,6 +247,7 @@ class RunDirectory:
         """Returns where `clear` puts the previous run. It completes a move that was interrupted."""
         number = last_earlier_number(self.path)
         last = self.path / f"earlier-{number}"
+        # The markers move last, so a directory without them is the target of an unfinished move.
         is_partial = number and not any((last / name).exists() for name in _MARKERS)
         if is_partial and not any((self.path / file.name).is_file() for file in last.iterdir()):
             return last
@@ -286,7 +287,6 @@ class RunDirectory:
                 self.path.rmdir()
 
     def release(self) -> None:
-        """Releases the directory lock."""
         if self._lock is not None:
             os.close(self._lock)
             self._lock = None

@@ -74,8 +74,9 @@ class TranscriptEncoder:
 
     def compare(self, request: bytes, history_key: str) -> Difference:
         """Finds the request whose messages begin most like these; the latest if several do."""
+        # The history starts at its key in the JSON, such as `"messages"`.
         start = max(0, request.find(f'"{history_key}"'.encode())) if history_key else 0
-        best, history_bytes = 0, 0
+        best, history_bytes = 0, 0  # The best base's sequence so far, and the bytes that it shares.
         count_max = _SHORT_BASES_MAX if len(request) < _SHORT_BYTES else None
         for sequence, base in islice(reversed(self.bases.by_sequence.items()), count_max):
             base_start = self._layouts[sequence].history_start

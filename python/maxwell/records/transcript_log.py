@@ -3,6 +3,7 @@
 They are never rotated, because a record stores only how its request differs from an earlier one of
 the same *writer*, its *base*. `copies` has the ranges that it repeats; see `transcript_format`.
 
+`TranscriptDecoder` rebuilds each request's bytes, and `RequestParser` turns them into JSON values.
 Every request of a conversation repeats the earlier messages, so parsing each in full would take
 quadratic time. Instead, a marker stands in for the repeated ones while the rest is parsed.
 """
@@ -102,10 +103,10 @@ class RequestParser:
         if record.replaces_base:
             self._drop((record.writer, record.base))
         if earlier.request is not base or earlier.start != record.copies.history_start:
-            earlier = _NO_HISTORY
+            earlier = _NO_HISTORY  # The kept messages are not those that this record has copied.
         count = bisect_right(earlier.ends, record.copies.history_bytes)  # Messages copied whole.
         messages, ends = earlier.messages, earlier.ends
-        if earlier is _NO_HISTORY or not record.replaces_base:
+        if earlier is _NO_HISTORY or not record.replaces_base:  # Others still need these lists.
             messages, ends = messages.copy(), ends.copy()
         del messages[count:], ends[count:]
         history = _History(request, len(request), history_start, messages, ends)
@@ -160,7 +161,7 @@ class TranscriptDecoder:
         self._writers: dict[int, Bases] = {}
         """The most recently used is last."""
         self._requests = RequestParser(body_value)
-        self._bytes_left = expanded_bytes_max
+        self._bytes_left = expanded_bytes_max  # Bounds the work that a crafted transcript causes.
         self._is_stopped = False
 
     def feed(self, data: bytes) -> Iterator[Exchange | CallGap]:

@@ -95,7 +95,6 @@ def usage_key(day: str, account: str) -> str:
 
 
 def split_usage_key(key: str) -> tuple[str, str]:
-    """Splits a row key into its date and account."""
     day, _, account = key.partition(" ")
     return day, account
 

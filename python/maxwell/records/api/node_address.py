@@ -141,7 +141,6 @@ def find_node(
 
 
 def unreachable_error(address: Address, reason: str | None) -> NodeError:
-    """Returns the error for an unreachable node."""
     why = f": {reason}" if reason and not address.socket else ""
     hint = "start a node with `maxwell up`, or set --node or MAXWELL_NODE to its directory or URL"
     if address.is_remote:

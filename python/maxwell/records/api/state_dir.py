@@ -155,17 +155,14 @@ class StateDirectory:
 
     @property
     def socket(self) -> Path:
-        """Path of the API's Unix socket."""
         return self.runtime / SOCKET_FILE
 
     @property
     def token(self) -> Path:
-        """Path of the API's token."""
         return self.runtime / TOKEN_FILE
 
     @property
     def database(self) -> Path:
-        """Path of the state database."""
         return self.path / DATABASE_FILE
 
     @property
@@ -180,7 +177,6 @@ class StateDirectory:
 
     @property
     def logs(self) -> Path:
-        """Directory of process logs."""
         return self.path / LOGS_DIR
 
     def write_connection_info(self, info: ConnectionInfo) -> None:
