@@ -73,7 +73,7 @@ def break_down(calls: Iterable[ModelCall], bill: ModelBill | None = None) -> Dol
     beyond the calls is a part of its own.
     """
     models, tools = _Tally(), _Tally()
-    timed: list[tuple[int, int]] = []
+    timed: list[tuple[int, int]] = []  # The time at which each call ended, and its cost.
     is_unix_time = True
     billed, splits = BilledCalls(bill), {CONVERSATION: BillSplit(CONVERSATION)}
     jobs: set[object] = set()
@@ -101,7 +101,7 @@ def break_down(calls: Iterable[ModelCall], bill: ModelBill | None = None) -> Dol
     totals = list(accumulate((cost for _, cost in timed), initial=before_microusd))[1:]
     if not totals or totals[-1] <= 0:
         return None
-    times = [t_ns for t_ns, _ in timed]
+    times = [t_ns for t_ns, _ in timed]  # The curve samples `totals` at evenly spaced `ticks`.
     ticks = sorted({times[0] + (times[-1] - times[0]) * i // (POINTS - 1) for i in range(POINTS)})
     conversations = splits.pop(CONVERSATION).groups(billed)
     has_several = sum(group.kind == "group" for group in conversations) > len(jobs)

@@ -110,7 +110,6 @@ def read_history(path: Path) -> History:
 
 
 def _process(history: History, name: str) -> ProcessHistory:
-    """Returns a process's history, creating it if needed."""
     return history.processes.setdefault(name, ProcessHistory(name=name))
 
 
@@ -187,7 +186,6 @@ def _row(t_ns: int, row: object) -> tuple[str, Sample]:
 
 
 def _downsample(history: History) -> None:
-    """Drops every second sample of every series."""
     del history.node[1::2]
     for process in history.processes.values():
         del process.samples[1::2]

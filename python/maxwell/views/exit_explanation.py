@@ -244,7 +244,6 @@ def opening_credits(process: ProcessRecord) -> int:
 
 
 def explanation_json(explanation: Explanation) -> dict[str, JsonValue]:
-    """Returns the explanation as JSON data."""
     from maxwell.records.json_integers import to_json
 
     data = to_json(msgspec.to_builtins(explanation))

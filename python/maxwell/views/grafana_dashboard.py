@@ -355,6 +355,5 @@ def _line_style(panel: Panel) -> dict[str, object]:
 
 
 def _expression(query: str) -> str:
-    """Expands a query's placeholders into PromQL."""
     expanded = query.replace("#", f"{{{_NODE}}}").replace("{$,", f"{{{_NODE},")
     return expanded.replace("[@]", "[$__rate_interval]")

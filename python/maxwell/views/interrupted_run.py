@@ -114,7 +114,6 @@ class _ProcessReplay:
                 pass
 
     def apply_sample(self, t_ns: int, row: list[object]) -> None:
-        """Applies this process's row of a sample event."""
         if self.has_exited:
             return
         bid_ppm, price_ppm, balance, energy_uj = (

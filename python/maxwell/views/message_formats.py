@@ -1,4 +1,8 @@
-"""Reads the messages in requests and replies of every provider's format, or of any other JSON."""
+"""Reads the messages in requests and replies of every provider's format, or of any other JSON.
+
+No format is detected as such. Each table below has the providers' names for one thing, and
+`_Message.add` sorts a message's parts into tool calls, tool results, reasoning and text by those.
+"""
 
 from __future__ import annotations
 

@@ -167,7 +167,6 @@ _RATE_LIMIT: Final[Mapping[str, tuple[Kind, str, Callable[[Sequence[RateLimit]],
 
 
 def metrics_text(snapshot: MetricsSnapshot) -> str:
-    """Renders a metrics snapshot."""
     lines = [
         *_node_metrics(snapshot),
         *_credit_metrics(snapshot),

@@ -213,7 +213,6 @@ class Report:
         return msgspec.structs.replace(self._record, warnings=self.warnings)
 
     def _repr_html_(self) -> str:
-        """Renders the report as HTML for Jupyter notebooks."""
         from maxwell.views.notebook import report_html
 
         return report_html(self)

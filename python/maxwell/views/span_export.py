@@ -57,12 +57,12 @@ class SpanExport:
         self._queue: deque[CallSpan] = deque()
         self._unsent = 0
         """The spans in the queue and in the request under way."""
-        self._lost = 0
+        self._lost = 0  # The spans that were dropped since `take_warning` last reported any.
         self._loss_reason = ""
         self._is_closed = False
         self._failure = ""
         """Why no span can be exported, until that has been reported."""
-        self._is_broken = False
+        self._is_broken = False  # Unlike `_failure`, this stays set, so that no span is queued.
         protocol = _otlp_variable(environ, "PROTOCOL")
         if protocol is not None and environ[protocol].strip() != PROTOCOL:
             self._fail(f"{protocol} is {environ[protocol]!r}, but only {PROTOCOL} is supported")
@@ -86,7 +86,7 @@ class SpanExport:
                 return
             self._queue.append(span)
             self._unsent += 1
-            if len(self._queue) in {1, BATCH_SPANS_MAX}:
+            if len(self._queue) in {1, BATCH_SPANS_MAX}:  # These end the waits of `_next_batch`.
                 self._changed.notify_all()
 
     def take_warning(self) -> str | None:

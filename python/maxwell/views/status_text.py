@@ -101,13 +101,13 @@ def wait_notices(processes: Iterable[Process]) -> dict[str, str]:
     from maxwell.records.rate_limits import limit_text
     from maxwell.views.rate_limit_format import queue_text, sized_limit_text
 
-    names: dict[str, list[str]] = {}
-    batch_sizes: dict[tuple[str, str], int] = {}
-    limits: dict[str, RateLimit] = {}
+    names: dict[str, list[str]] = {}  # The waiting jobs and batches, by reason.
+    batch_sizes: dict[tuple[str, str], int] = {}  # By reason and the name of a waiting batch.
+    limits: dict[str, RateLimit] = {}  # The rate limit behind a reason, if it has one.
     for job in processes:
         if job.outcome or job.paused or job.paused_by_user or job.awaits_gpus:
             continue
-        reasons = {job.reason: job.age_ms} if job.reason else {}
+        reasons = {job.reason: job.age_ms} if job.reason else {}  # With the time waited for each.
         reasons.pop(HOLD_REASONS["cores"], None)  # No warning: most batches wait for cores.
         reasons.pop(AWAITS_RESULTS, None)  # Likewise, every pick waits for results.
         if (wait := job.call_wait) is not None:

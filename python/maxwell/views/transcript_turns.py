@@ -1,6 +1,8 @@
 """Finds the turns in a transcript, so that each message of a conversation is shown once.
 
 Each request repeats its conversation so far. The turns' hashes, or *prints*, show which are new.
+After the request [A] with the reply B, the request [A, B, C] adds only C: A is shared with the last
+request, and B has the words of the last reply. If A has changed, a note reports the edit.
 """
 
 from __future__ import annotations
@@ -106,7 +108,7 @@ class _Conversations:
             if all(turn.role != "system" for turn in asked[shared : shared + 1]):
                 added.insert(0, Turn("note", _EDITED))
         added = _without_reply(added, conversation.reply_words)
-        if prints != conversation.request or answered:
+        if prints != conversation.request or answered:  # A failed repeat keeps the last reply.
             conversation.reply_words = {word for turn in answered for word in _words(turn)}
         conversation.request = prints
         return conversation.number, [*added, *answered, *_notes(exchange)]
