@@ -128,7 +128,8 @@ def _columns(batches: Sequence[Process], width: int | None) -> list[Column]:
 
 def _per_joule_cells(batches: Sequence[Process]) -> list[str]:
     """Leaves out the energy of model calls only if all rows do, so that they can be compared."""
-    are_local = [_competes_for_cpu(batch) for batch in batches]
+    standings = [progress_of(batch).standing for batch in batches]
+    are_local = [one is not None and one.resource == "cpu" for one in standings]
     cells: list[str] = []
     for batch, is_local in zip(batches, are_local, strict=True):
         if is_local and not all(are_local):
@@ -136,11 +137,6 @@ def _per_joule_cells(batches: Sequence[Process]) -> list[str]:
         else:
             cells.append(_per_million(*_solved_and_energy(batch)))
     return cells
-
-
-def _competes_for_cpu(batch: Process) -> bool:
-    standing = progress_of(batch).standing
-    return standing is not None and standing.resource == "cpu"
 
 
 def _share_cells(batches: Sequence[Process]) -> list[str]:
