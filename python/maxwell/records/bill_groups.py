@@ -132,7 +132,8 @@ class BillSplit:
 
     def add(self, call: ModelCall) -> None:
         is_conversation = self._by == CONVERSATION
-        name = self._names.of(call) if is_conversation else self._value(call)
+        value = call.model if self._by == MODEL else call.labels.get(self._by, "")
+        name = self._names.of(call) if is_conversation else value
         if not name:
             return
         if is_conversation and call.job:
@@ -142,9 +143,6 @@ class BillSplit:
         if key not in self._groups:
             self._groups[key] = BillGroup(name=name, labels=call.labels if is_conversation else {})
         self._groups[key].add(call, call)
-
-    def _value(self, call: ModelCall) -> str:
-        return call.model if self._by == MODEL else call.labels.get(self._by, "")
 
     def groups(self, calls: BilledCalls) -> list[BillGroup]:
         """Returns the groups, costliest first, and then the rest of the bill."""

@@ -47,7 +47,9 @@ def scored_run(result: TaskResult, steps: int) -> ScoredRun | None:
         if (deciding := deciding_attempt(tries)) is None:
             return None
         is_solved = deciding.verdict == "solved"
-        if not (is_solved or _has_failed_last_step(deciding, steps)):
+        is_rejected = deciding.verdict == "unsolved" and not deciding.awaits_judge
+        has_failed_last_step = is_rejected and deciding.step >= steps - 1
+        if not (is_solved or has_failed_last_step):
             return None
         grade = attempt_grade(deciding)
         last_number = tries[-1].number
@@ -134,9 +136,3 @@ def _has_declined_by_itself(attempt: TaskAttempt) -> bool:
     """Returns False if a node, a shared limit or the user's retry has discarded an attempt."""
     has_declined = attempt.work is None and attempt.exit_code == NOT_SCORED
     return has_declined and attempt.obstacle != "other_limit"
-
-
-def _has_failed_last_step(deciding: TaskAttempt, steps: int) -> bool:
-    if deciding.awaits_judge:
-        return False
-    return deciding.verdict == "unsolved" and deciding.step >= steps - 1
