@@ -102,7 +102,9 @@ def read_history(path: Path) -> History:
             _add_sample(history, event, keep=epoch % stride == 0)
             epoch += 1
             if len(history.node) >= POINTS_MAX:
-                _downsample(history)
+                del history.node[1::2]
+                for process in history.processes.values():
+                    del process.samples[1::2]
                 stride *= 2
         else:
             _add_event(history, event)
@@ -174,18 +176,10 @@ def _row(t_ns: int, row: object) -> tuple[str, Sample]:
         ConfigError: The row lacks the six columns described in docs/reference/run-files.md.
     """
     columns = cast("list[object]", row) if isinstance(row, list) else []
-    if len(columns) != 6:
-        raise ConfigError(f"invalid sample row in events.jsonl: {row!r}")
-    name, state = columns[0], columns[1]
+    name, state = (columns[0], columns[1]) if len(columns) == 6 else (None, None)
     if not isinstance(name, str) or not isinstance(state, str):
         raise ConfigError(f"invalid sample row in events.jsonl: {row!r}")
     bid_ppm, price_ppm, balance_credits, energy_uj = (
         as_integer(value, what=f"sample of {name}") for value in columns[2:]
     )
     return name, Sample(t_ns, state, bid_ppm, price_ppm, balance_credits, energy_uj)
-
-
-def _downsample(history: History) -> None:
-    del history.node[1::2]
-    for process in history.processes.values():
-        del process.samples[1::2]

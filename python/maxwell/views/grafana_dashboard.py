@@ -241,6 +241,7 @@ ROWS: Final = (
 
 def dashboard_json() -> str:
     """Returns the dashboard as JSON for import into Grafana."""
+    source = {"name": "datasource", "label": "Source", "type": "datasource", "query": "prometheus"}
     dashboard: dict[str, object] = {
         "uid": "maxwell",
         "title": "Maxwell",
@@ -253,16 +254,12 @@ def dashboard_json() -> str:
         "refresh": "30s",
         "time": {"from": "now-6h", "to": "now"},
         "timezone": "",
-        "templating": {"list": [_data_source(), _nodes()]},
+        "templating": {"list": [source, _nodes()]},
         "annotations": {"list": []},
         "links": [],
         "panels": list(_panels()),
     }
     return json.dumps(dashboard, indent=2, ensure_ascii=False) + "\n"
-
-
-def _data_source() -> dict[str, object]:
-    return {"name": "datasource", "label": "Source", "type": "datasource", "query": "prometheus"}
 
 
 def _nodes() -> dict[str, object]:

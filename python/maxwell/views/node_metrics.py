@@ -11,12 +11,7 @@ from maxwell.util.prometheus import histogram_lines, metric_lines
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from maxwell.records.api.metrics_snapshot import (
-        AccountMetrics,
-        CommitMetrics,
-        DollarLimit,
-        MetricsSnapshot,
-    )
+    from maxwell.records.api.metrics_snapshot import AccountMetrics, DollarLimit, MetricsSnapshot
     from maxwell.records.api.models import Process
     from maxwell.records.gateway_load import GatewayLoad
     from maxwell.records.rate_limits import RateLimit
@@ -174,7 +169,13 @@ def metrics_text(snapshot: MetricsSnapshot) -> str:
         *_process_metrics(snapshot),
         *_gateway_metrics(snapshot.node.gateway),
         *_rate_limit_metrics(snapshot.node.rate_limits),
-        *_store_metrics(snapshot.commits),
+        *histogram_lines(
+            "maxwell_store_commit_seconds",
+            "Commit latency of the state database",
+            {bound_ms / 1e3: count for bound_ms, count in snapshot.commits.by_ms.items()},
+            COMMIT_BOUNDS_S,
+            f"{snapshot.commits.total_ns / 1e9:.6f}",
+        ),
     ]
     return "\n".join(lines) + "\n"
 
@@ -355,16 +356,6 @@ def _limit_labels(limit: RateLimit) -> dict[str, str]:
         "limit": limit.binding,
         "source": limit.source,
     }
-
-
-def _store_metrics(commits: CommitMetrics) -> list[str]:
-    return histogram_lines(
-        "maxwell_store_commit_seconds",
-        "Commit latency of the state database",
-        {bound_ms / 1e3: count for bound_ms, count in commits.by_ms.items()},
-        COMMIT_BOUNDS_S,
-        f"{commits.total_ns / 1e9:.6f}",
-    )
 
 
 def _plain_metrics(kind: Kind, metrics: Mapping[str, tuple[str, int | str]]) -> list[str]:

@@ -10,7 +10,7 @@ from maxwell.util.prometheus import HEAT_HELP, metric_lines
 from maxwell.util.user_file_io import write_file
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Mapping
     from pathlib import Path
 
     from maxwell.records.heat_view import HeatView
@@ -20,7 +20,6 @@ if TYPE_CHECKING:
 WRITE_INTERVAL_NS: Final = 1_000_000_000
 _J: Final = 1e6
 _NO_LABELS: Final[Mapping[str, str]] = {}
-_ENERGY_HELP: Final = "Metered energy of the node, by consumer"
 _PROCESS: Final = {
     "energy_joules_total": (
         "energy_uj",
@@ -50,7 +49,7 @@ def prometheus_lines(view: NodeView, record: RunRecord | None = None) -> list[st
     lines = metric_lines(
         "maxwell_energy_joules_total",
         "counter",
-        _ENERGY_HELP,
+        "Metered energy of the node, by consumer",
         [
             ({"part": part}, f"{getattr(split, part) / _J:.6f}")
             for part in ("processes", "idle", "system")
@@ -60,7 +59,9 @@ def prometheus_lines(view: NodeView, record: RunRecord | None = None) -> list[st
     lines += _gauge("power_watts", "Mean power of the node", view.power_mw / 1e3, digits=3)
     if view.heat is not None:
         lines += _heat_lines(view.heat)
-    lines += _process_counters(processes)
+    for name, (field, text) in _PROCESS.items():
+        samples = [({"process": p.name}, _value(p, field)) for p in processes]
+        lines += metric_lines(f"maxwell_process_{name}", "counter", text, samples)
     if samples := [({"process": p.name}, _value(p, "gpu_uj")) for p in processes if p.gpu_uj]:
         text = "Energy that a process's GPUs used above idle"
         lines += metric_lines("maxwell_process_gpu_joules_total", "counter", text, samples)
@@ -69,14 +70,6 @@ def prometheus_lines(view: NodeView, record: RunRecord | None = None) -> list[st
         proof_uj = sum(process.proof_uj for process in processes)
         text = "Ratio of proof energy to inference energy"
         lines += _gauge("proof_inference_ratio", text, proof_uj / inference_uj)
-    return lines
-
-
-def _process_counters(processes: Iterable[ProcessView | ProcessRecord]) -> list[str]:
-    lines: list[str] = []
-    for name, (field, text) in _PROCESS.items():
-        samples = [({"process": p.name}, _value(p, field)) for p in processes]
-        lines += metric_lines(f"maxwell_process_{name}", "counter", text, samples)
     return lines
 
 
