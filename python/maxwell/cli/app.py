@@ -34,7 +34,6 @@ if TYPE_CHECKING:
 EXIT_USAGE: Final = 2
 
 EXHAUSTED: Final = frozenset({errno.EAGAIN, errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOSPC})
-"""The errno values that indicate resource exhaustion."""
 ADDRESS_SPACE_CODES: Final = frozenset({"MX1401", "MX1901"})
 """Errors that an address-space limit can cause: a failed calibration and a missing resource."""
 
@@ -148,7 +147,6 @@ class LazyGroup(TwoLevelHelp, click.Group):
     """A click group that imports subcommands lazily and suggests fixes for typos."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Returns the subcommand names in the order of the help output."""
         del ctx
         return list(SUBCOMMANDS)
 
@@ -163,7 +161,6 @@ class LazyGroup(TwoLevelHelp, click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Resolves a subcommand, or raises a usage error with a suggestion."""
         word = args[0] if args else ""
         if word == "help":
             if args[1:] not in ([], ["--all"], ["-a"]):
@@ -210,7 +207,6 @@ class LazyGroup(TwoLevelHelp, click.Group):
 
 
 def _summaries(groups: Mapping[str, Iterable[str]]) -> dict[str, list[tuple[str, str]]]:
-    """Returns the summary of each subcommand in `groups`, by heading."""
     return {
         heading: [(name, SUBCOMMANDS[name]) for name in names] for heading, names in groups.items()
     }
@@ -270,7 +266,8 @@ def run_command_line(arguments: Sequence[str], *, is_program: bool = False) -> i
         if subcommand == "exec" or not any(word.split("=")[0] == "--run" for word in arguments):
             _mention_standalone_runs(error, subcommand)
         status = _report_error(error, settings)
-        # A script would take a low status of `exec` for its command's answer.
+        # `exec` passes on its command's status, so a script could mistake ours for that. Hence
+        # every failure of `exec` gives 125, except a usage error (MX1019).
         return EXIT_INTERNAL if subcommand == "exec" and error.code != "MX1019" else status
     except Exception as error:
         return _report_resource_error(error, settings) or _report_bug(error, settings)
@@ -282,7 +279,7 @@ def _subcommand_of(arguments: Sequence[str]) -> str:
 
 
 def _mention_standalone_runs(error: MaxwellError, subcommand: str) -> None:
-    """Extends the hint for a missing job or node, in case `maxwell run` started the job."""
+    """Extends the hint for a missing job or node (MX2001), in case `maxwell run` has the job."""
     is_unknown_job = error.code == "MX2002" and error.message.endswith("' not found")
     if subcommand in ("exec", "cp", "pause", "resume") and (
         is_unknown_job or error.code == "MX2001"
@@ -294,7 +291,6 @@ def _mention_standalone_runs(error: MaxwellError, subcommand: str) -> None:
 
 
 def _report_usage_error(error: click.ClickException, arguments: Sequence[str]) -> int:
-    """Prints a command-line usage error and returns its exit code."""
     from maxwell.cli.ui.console import print_error
 
     message = error.format_message()
@@ -316,10 +312,9 @@ def _report_usage_error(error: click.ClickException, arguments: Sequence[str]) -
 
 
 def _report_error(error: MaxwellError, settings: Settings) -> int:
-    """Reports an expected error and returns its exit code."""
     from maxwell.cli.ui.console import print_maxwell_error
 
-    if error.code == "MX1903":
+    if error.code == "MX1903":  # Standard output cannot be written.
         drop_output()
     if error.code in ADDRESS_SPACE_CODES:
         error.hint = with_limit_hint(error.hint)
@@ -367,7 +362,6 @@ def _cwd_exists() -> bool:
 
 
 def _report_bug(error: Exception, settings: Settings) -> int:
-    """Reports an unexpected exception as a bug."""
     from maxwell.cli.ui.console import print_error
 
     if settings.debug:

@@ -41,7 +41,11 @@ _READ_BYTES: Final = 1 << 16
 
 
 class InterruptHandler:
-    """Kills submitted processes on the first signal and stops waiting on the second."""
+    """Kills submitted processes on the first signal and stops waiting on the second.
+
+    Enter `installed` before submitting, and call `watch` once the node has named the processes.
+    A signal between the two only sets `interrupted`, and `watch` then does the killing.
+    """
 
     def __init__(self, on_interrupt: Callable[[], None] | None = None) -> None:
         self._on_interrupt = on_interrupt
@@ -51,7 +55,6 @@ class InterruptHandler:
         self.interrupted = False
 
     def watch(self, processes: list[SyncProcess]) -> None:
-        """Registers the processes to kill; kills them now if a signal already arrived."""
         self._processes = processes
         if self.interrupted:
             self._kill_all()
@@ -75,7 +78,8 @@ class InterruptHandler:
         del frame
         now_s = time.monotonic()
         if self.interrupted:
-            # `timeout` signals its child and then its group, before the kill can have been sent.
+            # timeout(1) signals its child and then its group, before our kill can have been sent.
+            # Such a quick repeat is therefore not a second signal, unless it is Ctrl-C.
             if number != signal.SIGINT and now_s - self._interrupted_s < _NOTICE_AFTER_S:
                 return
             raise KeyboardInterrupt
@@ -112,7 +116,8 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
     is_single = work.process is not None and not is_batch
     forwards_stdin = is_single and "stdin" not in (work.process or {}) and _has_input()
     if forwards_stdin and work.carry:
-        # A job with an open input cannot leave this node. A terminal or /dev/null is not passed.
+        # A job with an open input cannot leave this node, which defeats `--carry`. So forward
+        # only real input, and not a character device such as a terminal or /dev/null.
         forwards_stdin = not stat.S_ISCHR(os.fstat(0).st_mode)
         if forwards_stdin:
             print_warning(
@@ -140,7 +145,7 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
         names = [process.name for process in processes]
         announced = {} if settings.quiet else announce(node, work, names, settings)
         job = work.process or {}
-        printed: set[tuple[str, str]] = set()
+        printed: set[tuple[str, str]] = set()  # Warnings that the bills need not repeat.
         if is_fleet or "command" in job or job.get("on_broke") == "pause":
             notices = warn_while_waiting(node, names, announced, print_warning)
             printed = stack.enter_context(notices).printed
@@ -155,7 +160,7 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
                 results.append(process.wait())
     for exited in results:
         print_bill(node, exited, settings, announced.get(exited.name, ()), printed)
-    if results[0].directory_id:
+    if results[0].directory_id:  # A VM ran in an uploaded copy of our directory.
         from maxwell.client.work_directory import local_directory
 
         processes[0].download(local_directory(work), delete=True)

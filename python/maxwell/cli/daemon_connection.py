@@ -32,7 +32,6 @@ node_option = click.option(
     help="State directory, socket or URL of the node.  [default: MAXWELL_NODE, else your local "
     "node]",
 )
-"""Option that selects the node to connect to."""
 
 
 def single_run_option[Command: Callable[..., object]](text: str) -> Callable[[Command], Command]:
@@ -134,7 +133,6 @@ def _reject_node(node: str | None) -> None:
 
 
 def rebid(process: SyncProcess, price: float | None, urgency: float | None = None) -> Process:
-    """Changes a process's bid and returns its updated state."""
     response = process.bid(price, urgency=urgency)
     if price is None:
         return response
@@ -143,7 +141,6 @@ def rebid(process: SyncProcess, price: float | None, urgency: float | None = Non
 
 
 def print_process(process: Process, *, json: bool) -> None:
-    """Prints a process's balance and bid."""
     if json:
         print_json(process)
         return
@@ -153,7 +150,6 @@ def print_process(process: Process, *, json: bool) -> None:
 
 
 def print_names(processes: list[Process], *, json: bool) -> None:
-    """Prints process names, or full records as JSON."""
     if json:
         print_json(processes)
         return

@@ -61,7 +61,6 @@ def encode_report(checks: list[Check]) -> bytes:
 
 
 def run_checks(host: HostPaths | None = None) -> Iterator[Check]:
-    """Runs all checks in display order."""
     from maxwell.cli.doctor_run_checks import check_cell, check_command
     from maxwell.cli.doctor_vm_checks import check_images, check_monitor
 
@@ -90,7 +89,6 @@ def run_checks(host: HostPaths | None = None) -> Iterator[Check]:
 
 
 def check_engine() -> Check:
-    """Checks that the native extension can be imported."""
     python = f"Python {platform.python_version()}"
     try:
         native = import_module("maxwell._native")
@@ -122,7 +120,6 @@ def check_cores() -> Check:
 
 
 def check_rapl(host: HostPaths) -> Check:
-    """Checks that RAPL energy counters are readable and advancing."""
     from maxwell.energy.sources.rapl import STUCK_TIMEOUT_NS, RaplSource
     from maxwell.energy.sources.rapl_zones import expected_zones
     from maxwell.errors import EnergyError
@@ -135,7 +132,7 @@ def check_rapl(host: HostPaths) -> Check:
         time.sleep(2 * STUCK_TIMEOUT_NS / 1e9)
         reading = source.read()
         detail = f"readable: {', '.join(zone.domain for zone in source.zones)}"
-        # In many virtual machines, no counter advances.
+        # In many virtual machines, every counter stands still. That is normal, and not a fault.
         is_absent = (
             reading.energy_uj is None
             and len(source.faults) == len(source.zones)
@@ -149,6 +146,7 @@ def check_rapl(host: HostPaths) -> Check:
             return Check(name="RAPL", status=status, detail=detail, hint=hint)
         return Check(name="RAPL", status="warning" if source.faults else "ok", detail=detail)
     directory = host.powercap
+    # No counter could be opened. Tell a lack of permission from a lack of counters.
     hidden = [entry for entry in _entries(directory) if entry.name.startswith("intel-rapl")]
     if hidden:
         zones = ", ".join(zone.domain for zone in expected_zones(host))
@@ -166,7 +164,6 @@ def check_rapl(host: HostPaths) -> Check:
 
 
 def check_hwmon(host: HostPaths) -> Check:
-    """Lists hwmon power and energy sensors."""
     found = [
         _text(directory / "name") or directory.name
         for directory in _entries(host.sysfs / "class" / "hwmon")
@@ -182,7 +179,6 @@ def check_hwmon(host: HostPaths) -> Check:
 
 
 def check_temperature(host: HostPaths) -> Check:
-    """Reports the CPU temperature and its sensor."""
     from maxwell.heat.host_sensors import processor_thermometer
 
     sensor = processor_thermometer(host.sysfs / "class")
@@ -214,7 +210,6 @@ def check_gpu() -> Check:
 
 
 def check_model() -> Check:
-    """Reports the energy model, its uncertainty and its calibration time."""
     from maxwell.errors import EnergyError
 
     try:
@@ -240,7 +235,6 @@ def check_model() -> Check:
 
 
 def model_text(found: Calibration) -> str:
-    """Formats the energy model with its source and calibration time."""
     from maxwell.engine.drivers.wasm.calibration import is_cached
     from maxwell.util.local_time import format_timestamp
     from maxwell.views.number_format import uncertainty
@@ -261,7 +255,6 @@ def model_text(found: Calibration) -> str:
 
 
 def check_kvm(device: Path) -> Check:
-    """Checks whether the KVM device is accessible."""
     if os.uname().machine != "x86_64":
         detail = "not used, because VMs need an x86-64 host"
     elif not device.exists():
@@ -276,7 +269,6 @@ def check_kvm(device: Path) -> Check:
 
 
 def check_clock(host: HostPaths) -> Check:
-    """Measures the cost of reading the monotonic clock."""
     source = _text(host.sysfs / "devices/system/clocksource/clocksource0/current_clocksource")
     started = time.perf_counter_ns()
     for _ in range(CLOCK_READS):
@@ -295,7 +287,6 @@ def check_clock(host: HostPaths) -> Check:
 
 
 def check_open_files() -> Check:
-    """Checks the file descriptor limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     detail = f"{soft:,} (hard limit {hard:,})"
     if soft < OPEN_FILES_MIN:
@@ -330,7 +321,6 @@ def check_shared_memory(directory: Path) -> Check:
 
 
 def check_cgroup(host: HostPaths) -> Check:
-    """Reports cgroup CPU and memory limits."""
     from maxwell.energy.cgroup_limits import group_limits
 
     found = group_limits(host)
@@ -375,7 +365,6 @@ def check_confine() -> Check:
 
 
 def check_samples() -> Check:
-    """Checks that the sample modules are installed."""
     from importlib.resources import files
 
     try:
@@ -394,7 +383,6 @@ def check_samples() -> Check:
 
 
 def check_cache() -> Check:
-    """Checks that the module cache is writable and has enough free space."""
     from maxwell.errors import ConfigError
     from maxwell.util.cache_dir import CACHE_VARIABLE, cache_dir, make_cache
 
@@ -414,7 +402,6 @@ def check_cache() -> Check:
 
 
 def _entries(directory: Path) -> list[Path]:
-    """Lists a directory, or returns an empty list if it is unreadable."""
     try:
         return sorted(directory.iterdir())
     except OSError:
@@ -422,7 +409,6 @@ def _entries(directory: Path) -> list[Path]:
 
 
 def _text(path: Path) -> str | None:
-    """Reads a sysfs file, or returns None if it is unreadable."""
     try:
         return path.read_text(encoding="utf-8", errors="replace").strip()
     except OSError:

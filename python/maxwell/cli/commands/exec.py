@@ -157,6 +157,7 @@ def _import_http_client(node: str | None) -> None:
     from maxwell.records.api.node_address import find_node
 
     if "ssl" not in sys.modules and not find_node(node).is_remote:
+        # This makes `import ssl` fail, and `http.client` then loads without HTTPS.
         sys.modules["ssl"] = None  # pyright: ignore[reportArgumentType]
         try:
             import_module("http.client")

@@ -236,7 +236,6 @@ def leech_sweep_command(
 
 
 def experiment_table(result: Experiment) -> Table:
-    """Builds a table of results and energy use, with one row per scheduler."""
     from rich.table import Table
 
     table = Table(box=None, pad_edge=False)
@@ -258,7 +257,6 @@ def experiment_table(result: Experiment) -> Table:
 
 
 def _outcomes(side: Side) -> str:
-    """Formats how many workloads of each kind ended with each outcome under one scheduler."""
     parts: list[str] = []
     for kind, counts in side.outcomes.items():
         text = ", ".join(f"{count} {outcome}" for outcome, count in counts.items())
@@ -267,7 +265,6 @@ def _outcomes(side: Side) -> str:
 
 
 def summary(result: Experiment) -> list[str]:
-    """Returns a short text summary of the experiment."""
     lines: list[str] = []
     ratio = result.results_per_joule_ratio
     if ratio is not None:

@@ -109,15 +109,10 @@ def command(
 
 
 def _write(simulation: Simulation, trace: Path | None, picture: Path | None) -> None:
-    """Writes the trace and the plot, if their paths are given.
-
-    Raises:
-        ConfigError: A file cannot be written.
-    """
     from maxwell.errors import ConfigError
     from maxwell.util.user_file_io import write_file
 
-    path = trace
+    path = trace  # The file that an error names.
     try:
         if trace is not None:
             write_file(trace, "".join(simulation.trace).encode())

@@ -92,7 +92,6 @@ def command(
 
 
 def rows(result: ThinkerVsMiner) -> list[tuple[str, ...]]:
-    """Returns a table row of outcome, energy and earnings for each workload and random seed."""
     return [
         (
             str(run.seed),
@@ -131,7 +130,6 @@ def table(result: ThinkerVsMiner) -> Table:
 
 
 def markdown(result: ThinkerVsMiner) -> str:
-    """Formats the results as Markdown, with the date and host."""
     lines = [TITLES, tuple("---" for _ in TITLES), *rows(result)]
     table = "".join(f"| {' | '.join(line)} |\n" for line in lines)
     return f"{table}\nMeasured {current_machine_label()}.\n"

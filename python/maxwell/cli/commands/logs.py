@@ -108,7 +108,6 @@ class Writer:
         self._decoder = getincrementaldecoder("utf-8")("replace")
 
     def write(self, data: bytes) -> None:
-        """Writes and flushes a chunk."""
         if self._target.isatty():
             self._target.write(printable(self._decoder.decode(data)))
         else:
@@ -130,11 +129,10 @@ def _copy(file: Path, target: TextIO) -> None:
 
 
 def _no_output_error(run_dir: RunDirectory, process: str) -> ConfigError:
-    """Builds the error for a process that has no output or does not exist."""
     from maxwell.views.report import Report
 
     if run_dir.report.is_file():
-        Report.load(run_dir.path).process(process)
+        Report.load(run_dir.path).process(process)  # Raises if the run has no such process.
         return ConfigError(
             f"no output found for {process!r} in {run_dir.path}: the process wrote nothing, or "
             "ran as a single module, whose output is not captured",

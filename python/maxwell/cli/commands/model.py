@@ -1,4 +1,9 @@
-"""`maxwell model`: registers, inspects and removes models for inference proofs."""
+"""`maxwell model`: registers, inspects and removes models for inference proofs.
+
+Registering *commits* to the weights, which yields the digest that verifiers trust. A *hiding*
+commitment (`--zk`) keeps the weights secret for a limited number of *openings*, which proofs use up
+until `refresh` renews it. Transformers are handled in `model_transformer`, and ONNX models here.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +50,6 @@ def command() -> None:
 
 
 def import_options(function: Callable[..., object]) -> Callable[..., object]:
-    """Adds the quantization options."""
     for option in (
         click.option(
             "--calibration", type=click.Path(path_type=Path), metavar="X.npy",
@@ -87,7 +91,6 @@ class ImportFlags(NamedTuple):
 def security_option(
     *, default: int | None
 ) -> Callable[[Callable[..., object]], Callable[..., object]]:
-    """Adds `--security`, the proof security level in bits."""
     return click.option(
         "--security", type=click.Choice(SECURITY_LEVELS), default=default,
         help="Security level in bits. A false claim is accepted with a probability of at most "
@@ -120,7 +123,6 @@ def is_transformer(reference: str) -> bool:
 def import_model(
     stages: Stages, file: Path, flags: ImportFlags, *, hiding: bool = False
 ) -> Network:
-    """Imports an ONNX file and warns if it was calibrated on synthetic inputs."""
     from maxwell.proofs.importer import STANDARD, load_onnx
     from maxwell.proofs.npy_reader import load_array
     from maxwell.proofs.quantisation_calibration import Options

@@ -220,14 +220,7 @@ def _reject_unsupported(sampling: dict[str, float | None], *, sample_layers: boo
 
 
 def _check_default_opening_path(secret: Path) -> None:
-    """Checks that writing an opening file to `secret` would not overwrite an unrelated file.
-
-    An opening is the secret that links a proof to its hidden input. `secret` is the default path of
-    the opening file.
-
-    Raises:
-        ProofError: MX1700 if the path holds anything but an input opening.
-    """
+    """Raises `ProofError` (MX1700) if the default path of `--opening` holds an unrelated file."""
     from maxwell.proofs.input_commitment_secret import InputOpening
 
     try:
@@ -290,7 +283,7 @@ def _resolve_model(
     if not is_onnx_file(reference):
         digest = store.find(reference, hiding=zk, security=security)
         store.check_settings(digest, hiding=zk, security=security)
-    elif not any(import_flags):
+    elif not any(import_flags):  # Reuse an earlier registration of the same file, if there is one.
         source = hashlib.sha256(read_bytes(path)).hexdigest()
         digest = store.find_source(source, hiding=zk, security=security or 0)
     hides = zk if digest is None else store.about(digest).hiding
@@ -314,7 +307,6 @@ def _resolve_model(
 
 
 def parse_hex(text: str, option: str) -> bytes:
-    """Decodes a hexadecimal option value; raises `UsageError` if it is invalid."""
     try:
         return bytes.fromhex(text)
     except ValueError:

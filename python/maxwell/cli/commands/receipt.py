@@ -1,4 +1,8 @@
-"""`maxwell receipt`: verifies, shows and exports receipts."""
+"""`maxwell receipt`: verifies, shows and exports receipts.
+
+A file is either a log, with a chain of receipts for each process, or one *standalone* receipt that
+`show --out` has exported with the proof that it was signed. A node has one log for each segment.
+"""
 
 from __future__ import annotations
 

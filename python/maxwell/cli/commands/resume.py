@@ -1,4 +1,11 @@
-"""`maxwell resume`: lets paused jobs continue, and runs whatever is unfinished of a batch."""
+"""`maxwell resume`: lets paused jobs continue, and runs whatever is unfinished of a batch.
+
+A single job, or a batch that is still running, is only unpaused. A batch that has ended gets a
+*next run*, a new submission that `RunStarter` builds. Only then can its options change.
+
+Without `--run`, the node is the daemon. With it, the node is the run directory's private one. This
+command starts that node, unless another command is running it already (`is_shared`).
+"""
 
 from __future__ import annotations
 
@@ -99,13 +106,13 @@ def command(
     waits = wait or run is not None
     starter = RunStarter("resume", options, settings, wait=waits)
     flags = given_flags(click.get_current_context(), options)
-    codes: list[int] = []
+    codes: list[int] = []  # The exit code of each batch so far. Ctrl-C in one skips the others.
 
     def resume(name: str) -> Process:
         if EXIT_INTERRUPTED in codes:
             raise KeyboardInterrupt
         status = client.process(name).info()
-        # A command that waits applies its threshold itself, also to a batch that is running.
+        # When we wait, `--solved-min` only decides our exit code, so a running batch accepts it.
         applies_threshold = bool(status.batch) and waits
         changes = [flag for flag in flags if not (applies_threshold and flag == "--solved-min")]
         check_takes_options(status, client.address, changes)
@@ -125,7 +132,7 @@ def command(
             print_names([status], json=True)
         return code
     saved = None if run is None else batch_run(run, node, settings)
-    is_shared = saved is not None and saved.is_running()  # Another command is running its node.
+    is_shared = saved is not None and saved.is_running()
     if saved is None or is_shared:
         reject_image_cache_max(image_cache_max)
     if saved is None:
@@ -146,8 +153,8 @@ def _resume_batch(
 ) -> int:
     """Unpauses a batch, or submits its next run if it has ended. Returns the exit code.
 
-    Without its grant, a grant's batch can only be unpaused. `may_submit` is False for another
-    command's private node, which stops when its batch ends.
+    If a grant pays for the batch and this client lacks its token, the batch is only unpaused.
+    `may_submit` is False for another command's private node, which stops when its batch ends.
     """
     from maxwell.client import requests
     from maxwell.client.next_run import lacks_grant

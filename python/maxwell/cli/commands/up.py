@@ -1,4 +1,8 @@
-"""`maxwell up`: starts the node daemon."""
+"""`maxwell up`: starts the node daemon.
+
+An energy limit comes from its flag, or else NODE.toml, or else the node's last start. A *tenant* is
+a remote holder of a grant. The hidden flags serve *private* nodes, which last for only one run.
+"""
 
 from __future__ import annotations
 
@@ -361,7 +365,7 @@ def command(
 def _e2b(
     text: str, node: NodeConfig, allows_builds: bool, settings: Settings, *, is_private: bool
 ) -> tuple[BindAddress, E2bSettings]:
-    """Returns the endpoint's address and settings, or raises `MaxwellError`."""
+    """Returns the address and settings of the endpoint that serves sandboxes to E2B's SDKs."""
     from maxwell.config.schema import tenant_disk_bytes
     from maxwell.node.e2b.settings import E2bSettings
     from maxwell.node.http.bind_address import parse_bind_address
@@ -412,7 +416,6 @@ def _start_nats(directory: str, state: Path, stack: ExitStack) -> None:
 
 
 def _read_file(file: Path | None, overrides: dict[str, object]) -> FleetConfig:
-    """Loads the node configuration and applies command-line overrides."""
     if file is not None:
         from maxwell.config.parse import load_fleet
 
@@ -420,6 +423,7 @@ def _read_file(file: Path | None, overrides: dict[str, object]) -> FleetConfig:
     from maxwell.config import FleetConfig, parse_node
     from maxwell.config.table_reader import Source
 
+    # Unless `cells` counts as overridden, it is lowered to the number of CPUs that are available.
     node = parse_node(
         overrides, source=Source("command line"), overridden=overrides.keys() - {"cells"}
     )

@@ -221,7 +221,7 @@ def _print_tasks(batch: ProcessReader, *, csv: bool, json: bool) -> None:
     length_max = CELL_LENGTH_MAX if csv else None
     tasks = exported_tasks(batch, length_max) if csv or json else batch.tasks()
     tasks = all_tasks(tasks, batch.name, progress.count)
-    tasks = chain([next(tasks)], tasks)  # A refused request prints no header.
+    tasks = chain([next(tasks)], tasks)  # Fetch now, so that an error comes before any header.
     table = TaskTable.of(progress)
     write = sys.stdout.buffer.write
     if csv:
@@ -249,7 +249,7 @@ def _print_tasks(batch: ProcessReader, *, csv: bool, json: bool) -> None:
 
 
 def _print_pick(comparison: Comparison | None) -> None:
-    """Qualifies an export on stderr."""
+    """Prints what `--pick` concluded to stderr, because stdout holds only the CSV or JSON."""
     if comparison is not None and comparison.pick is not None:
         sys.stdout.flush()
         for line in comparison.pick.statements:

@@ -109,7 +109,7 @@ def command(
             stages = _verify(settings, loaded, trusted, bound_to)
             _report_network(settings, stages, loaded, x=x, opening=opening, json=json)
     except ProofError as error:
-        if error.code != "MX1706":
+        if error.code != "MX1706":  # That code means that the proof was checked, and is invalid.
             raise
         print_maxwell_error(error)
         return EXIT_REFUSED

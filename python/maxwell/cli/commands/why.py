@@ -1,4 +1,10 @@
-"""`maxwell why`: explains a process's exit or current state."""
+"""`maxwell why`: explains a process's exit or current state. `logs` and `calls` share its lookup.
+
+`process_of_node` first looks for the name on the daemon, and then in a saved batch. Both give a
+`ProcessReader`, which `_explain_job` asks for the explanation. If it returns None, `command` builds
+the explanation from files. In order of precedence, those are a stopped node's records, a race's
+result, the event log of a run that has no report yet, or a finished run's report.
+"""
 
 from __future__ import annotations
 
@@ -44,14 +50,12 @@ if TYPE_CHECKING:
 SPLIT_TASKS_MAX: Final = 200
 """The call logs of a larger batch take too long to read; `maxwell calls --by` splits its bill."""
 HINT_RUNS_MAX: Final = 8
-"""Maximum number of recent runs listed in a hint."""
 
 run_option = single_run_option(
     "Run directory, or the state directory of a stopped node.  [default: the run in the "
     "current directory or the latest in ./runs, unless the node has a newer process with "
     "this name]",
 )
-"""Option that selects the run directory to read."""
 
 
 def complete_process(
@@ -121,7 +125,6 @@ def command(
     from maxwell.views.report import Report
     from maxwell.views.saved_calls import read_calls
 
-    # Otherwise it is in a stopped node's records, a race, an unfinished run or a finished one.
     dollars = None
     records = None if run is None or RunDirectory(run).race.is_file() else find_records(run)
     if records is not None:
@@ -161,6 +164,10 @@ def command(
 
 
 def _explain_job(job: ProcessReader, *, json: bool, is_verbose: bool) -> None:
+    """Prints the node's explanation, a comparison of any variants, and where the dollars went.
+
+    A running batch adds why its jobs wait. A batch's task has a summary instead, unless verbose.
+    """
     from maxwell.batch.views.attempt_verdicts import with_verdicts
     from maxwell.batch.views.scores import judge_error_text
     from maxwell.cli.task_explanation import own_task, task_facts, task_summary
@@ -295,7 +302,7 @@ def _process_of_daemon(
     try:
         found = process.info()
     except MaxwellError as error:
-        # With no run to fall back on, report the error of a running node.
+        # MX2001 means that no daemon runs, which is no error here. MX2002 is an unknown name.
         if run_dir is None and error.code != "MX2001":
             raise
         if run_dir is not None and error.code == "MX2002" and not _has_process(run_dir, name):
@@ -309,7 +316,7 @@ def _process_of_daemon(
     submitted_ns = int(datetime.fromisoformat(found.submitted_at).timestamp() * 1e9)
     if (
         run_dir is not None
-        and (run_dir.earlier_run_ns() or 0) > submitted_ns
+        and (run_dir.earlier_run_ns() or 0) > submitted_ns  # The run was written later.
         and _has_process(run_dir, name)
     ):
         return None
@@ -329,7 +336,7 @@ def _newest_run() -> RunDirectory | None:
 
 def _has_process(run_dir: RunDirectory, name: str) -> bool:
     """Returns True if a run's report lists the process, or if the run has no report to check."""
-    if run_dir.batch.is_file():
+    if run_dir.batch.is_file():  # The batch `quiz` also has the jobs `quiz-1`, `quiz-2` and so on.
         return f"{name}-".startswith(f"{_names(run_dir)[0]}-")
     has_names = run_dir.report.is_file() or run_dir.race.is_file()
     return not has_names or name in _names(run_dir)
@@ -375,6 +382,7 @@ def _resolve_run_directory(run: Path | None) -> RunDirectory:
         is_report = run.name == parent.report.name
         return parent if is_report or run.is_file() else RunDirectory(run)
     here = RunDirectory(Path())
+    # A `batch.json` alone may be the user's own file, so a batch must also have its plot.
     if here.report.is_file() or (here.batch.is_file() and here.solved_plot.is_file()):
         return here
     # The working directory may be `runs` itself.
@@ -383,7 +391,6 @@ def _resolve_run_directory(run: Path | None) -> RunDirectory:
 
 
 def _no_run_error(path: Path) -> ConfigError:
-    """Builds the error for an invalid run directory, suggesting sibling runs."""
     if not path.exists():
         message = f"run directory not found: {path}"
     elif path.is_dir():

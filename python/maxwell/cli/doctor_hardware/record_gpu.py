@@ -1,4 +1,9 @@
-"""Records each free card under a bare CUDA load, and then under jobs with `--gpus 1`."""
+"""Records each free card under a bare CUDA load, and then under jobs with `--gpus 1`.
+
+The *load* is a child that runs `cuda_load`. It keeps the card busy for a share of the time, its
+*duty cycle*, and rests unless `send` keeps repeating that. The monitor's thread polls a card while
+it is watched. `_sample` writes those readings under a phase, which `trace.GpuPhase` explains.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +75,7 @@ class _BrokenError(Exception):
 
 
 def record_gpu(trace: TraceWriter) -> None:
-    """Tests the cards in turn. The duty ratio and the budget need only one of them."""
+    """Tests the cards in turn. The `light` and `budget` jobs run on only the first that works."""
 
     def untested(name: str, reason: str, *, is_fault: bool) -> None:
         trace.write(Untested(name, "failed" if is_fault else "skipped", redact(reason)))
@@ -105,7 +110,7 @@ def record_gpu(trace: TraceWriter) -> None:
                     test.run_job("light", 25)
                     test.run_job("budget", 100)
                     is_first = False
-                checked_bubblewrap()
+                checked_bubblewrap()  # Raises `ConfigError` if this host cannot make sandboxes.
                 test.run_job("confined", 0)
             except ConfigError as error:
                 untested(f"{name} --confine", error.message, is_fault=False)
@@ -119,7 +124,7 @@ def record_gpu(trace: TraceWriter) -> None:
 class _CardTest:
     def __init__(self, trace: TraceWriter, monitor: GpuMonitor, card: Card) -> None:
         self._trace, self._monitor, self._card = trace, monitor, card
-        self._at_ns = 0
+        self._at_ns = 0  # The time of the last reading used. `_sample` waits for a newer one.
 
     def measure_levels(self) -> None:
         """Measures the card with no process, with a context, under load and with it frozen."""
@@ -155,7 +160,7 @@ class _CardTest:
             time.sleep(POLL_NS / 1e9)
         self._at_ns = first.at_ns
         self._monitor.watch(self._card.uuid)
-        self._sample("waiting", 0, load, 100)
+        self._sample("waiting", 0, load, 100)  # Waits for exactly one new reading.
         last = self._reading()
         if first.counter_uj is not None and last.counter_uj is not None:
             self._trace.write(

@@ -72,7 +72,6 @@ class TwoLevelHelp(click.Command):
         return [*parameters, _SHORT_HELP] if "-h" in ctx.help_option_names else parameters
 
     def short_page(self, ctx: click.Context) -> ShortPage:
-        """Returns the content of `-h`."""
         from maxwell.cli.options.short_pages import SHORT_PAGES
 
         return SHORT_PAGES[ctx.command_path]
@@ -87,7 +86,6 @@ class TwoLevelHelp(click.Command):
         return term, f"{sentence}  [{note[1]}]" if note else sentence
 
     def render_short_page(self, ctx: click.Context) -> str:
-        """Returns the output of `-h`, wrapped to the terminal."""
         page = self.short_page(ctx)
         formatter = ctx.make_formatter()
         usage = page.usage or " ".join(self.collect_usage_pieces(ctx))
@@ -122,7 +120,6 @@ def write_aligned_sections(
 
 
 def print_short_page(ctx: click.Context) -> None:
-    """Prints the `-h` page of the context's command."""
     assert isinstance(ctx.command, TwoLevelHelp), "BUG: the command has no short page"
     click.echo(ctx.command.render_short_page(ctx))
 
@@ -156,7 +153,6 @@ class Command(TwoLevelHelp):
         self._headings = (*headings, OTHER_HEADING)
 
     def listed_options(self, ctx: click.Context) -> Iterator[tuple[str, click.Option]]:
-        """Yields the options of `--help`, each with its heading."""
         for parameter in self.get_params(ctx):
             if isinstance(parameter, Option):
                 yield parameter.heading, parameter

@@ -84,7 +84,6 @@ solved_min_option: Final = click.option(
 
 
 def pick_options[Function: Callable[..., object]](function: Function) -> Function:
-    """Adds `--pick` and `--pick-margin`."""
     function = click.option(
         "--pick-margin",
         cls=Option,
@@ -144,14 +143,13 @@ def batch_flags[Function: Callable[..., object]](function: Function) -> Function
 
 
 def job_flags[Function: Callable[..., object]](subcommand: str) -> Callable[[Function], Function]:
-    """Adds a subcommand's job options."""
     return flags_of(options_of(subcommand))
 
 
 def flags_of[Function: Callable[..., object]](
     options: Sequence[JobOption],
 ) -> Callable[[Function], Function]:
-    """Adds the flags of job options. Each becomes a keyword argument, named as in Python."""
+    """Adds the flags of job options. The subcommand gets each as the keyword `option.term`."""
 
     def add(function: Function) -> Function:
         for option in reversed(options):

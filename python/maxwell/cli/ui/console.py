@@ -156,7 +156,6 @@ def print_maxwell_error(error: MaxwellError) -> None:
 
 
 def print_warning(message: str) -> None:
-    """Prints `warning: message` to standard error."""
     with SCREEN_LOCK:
         for screen in LIVE_SCREENS:
             screen.clear()
@@ -164,12 +163,10 @@ def print_warning(message: str) -> None:
 
 
 def print_hint(message: str) -> None:
-    """Prints `hint: message` to standard error."""
     _labelled("hint", "bold cyan", message)
 
 
 def print_json(data: object) -> None:
-    """Prints indented JSON to stdout."""
     import msgspec
 
     from maxwell.util.inert_json import inert_json

@@ -70,7 +70,6 @@ class Inspection(msgspec.Struct, frozen=True):
 def inspection(
     network: Network, digest: str | None, header: bytes | None, openings: Openings | None
 ) -> Inspection:
-    """Builds the `maxwell model inspect` summary of a model's operations and proof settings."""
     profile = None if header is None else profile_of(header)
     model = network.proof_model
     shapes, bounds = model.shapes(), network.bounds()
@@ -115,7 +114,6 @@ def inspection(
 
 
 def inspection_view(data: Inspection) -> RenderableType:
-    """Renders a model summary as tables."""
     from rich.console import Group
     from rich.table import Table
 

@@ -128,7 +128,6 @@ class LineObserver(Observer):
     def _print_exits(
         self, now_ns: int, processes: Sequence[ProcessView] | Sequence[ProcessRecord]
     ) -> None:
-        """Prints each process exit that has not been reported yet."""
         for process in processes:
             if process.outcome is not None and process.name not in self._exited:
                 self._exited.add(process.name)
@@ -189,7 +188,6 @@ class TableObserver(Observer):
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Erases the live table from the terminal."""
         self._stops.close()
         self._screen.clear()
 
@@ -225,7 +223,6 @@ class WaitingLine:
             self._screen.draw(text)
 
     def clear(self) -> None:
-        """Erases the status line from the terminal."""
         if self._screen is not None:
             self._screen.clear()
 
@@ -248,16 +245,13 @@ def compiling(module: Compiling) -> str:
 
 
 def trial_message(trial: TrialProgress) -> str:
-    """Formats the progress message for a trial run that determines a reward's price."""
     return f"running a trial of {trial.worker} to price reward {trial.reward}"
 
 
 def header(name: str, processes: int, duration_ns: int | None) -> str:
-    """Formats the title line of a run."""
     limit = "" if duration_ns is None else f", time limit {seconds(duration_ns / NS_PER_S)}"
     return f"running {name}: {processes} {'process' if processes == 1 else 'processes'}{limit}"
 
 
 def sensor_suffix(heat: HeatView | None) -> str:
-    """Returns a title suffix naming the temperature sensor, if any."""
     return "" if heat is None or heat.sensor is None else f", temperature sensor {heat.sensor}"

@@ -65,8 +65,6 @@ class TopView:
     Attributes:
         filter: Substring to match in a process's name, payer, node or command.
         selected: Name of the selected process, or None if the table is empty.
-        order: Current sort order.
-        inverted: Whether the sort order is reversed.
     """
 
     def __init__(self) -> None:
@@ -83,7 +81,6 @@ class TopView:
         self._prices: deque[int] = deque(maxlen=PRICES_MAX)
 
     def update(self, sample: Sample) -> None:
-        """Updates the table from a metrics sample."""
         self._node = sample.node
         # The selection and its actions require names that are unique and never change.
         self._processes = [
@@ -130,7 +127,6 @@ class TopView:
         self._select(self._row() + rows)
 
     def draw(self, *, width: int, height: int, footer: str) -> RenderableType:
-        """Renders the header, table and footer."""
         from rich.console import Group
         from rich.text import Text
 
@@ -138,7 +134,7 @@ class TopView:
             return Text("waiting for metrics from the node …")
         batch_lines = self._batch_lines(width, height)
         rows = max(1, height - FRAME_ROWS - len(batch_lines))
-        first = max(0, min(self._row() - rows // 2, len(self._shown) - rows))
+        first = max(0, min(self._row() - rows // 2, len(self._shown) - rows))  # Centres that row.
         shown = self._shown[first : first + rows]
         styles = [
             "reverse"
@@ -206,7 +202,6 @@ def _search_text(process: Process) -> str:
 
 
 def _as_view(process: Process) -> ProcessView:
-    """Converts a `Process` from the node API to the `ProcessView` that the live table displays."""
     fields = {
         name: getattr(process, name)
         for name in ProcessView.__struct_fields__
