@@ -35,10 +35,8 @@ if TYPE_CHECKING:
 
 
 ABNORMAL_OUTCOMES: Final = frozenset({"bankrupt", "trapped", "out_of_memory", "lost"})
-"""Abnormal outcomes that get a `maxwell why` hint."""
-
 HINTS_MAX: Final = 3
-"""Maximum number of `maxwell why` hints per report."""
+"""A report suggests `maxwell why` for at most this many processes with those outcomes."""
 
 
 def run_and_show(
@@ -63,16 +61,16 @@ def run_and_show(
         from maxwell.views.prometheus_textfile import PrometheusFile
 
         exported = PrometheusFile(metrics)
-    replaced = claim_run_directory(run_dir, quiet=settings.quiet)
+    move_notice = claim_run_directory(run_dir, quiet=settings.quiet)
     title = header(name, len(config.processes), config.node.duration_ns)
-    if replaced is not None and settings.progress:
-        title = f"{replaced}\n{title}"
+    if move_notice is not None and settings.progress:
+        title = f"{move_notice}\n{title}"
     outputs = OutputFiles(run_dir)
 
     def start() -> None:
-        run_dir.clear()
-        if replaced is not None and not settings.progress:
-            print_note(replaced)
+        run_dir.clear()  # Only now is an earlier run moved away, so a failed start leaves it.
+        if move_notice is not None and not settings.progress:
+            print_note(move_notice)
 
     live = LiveWarnings(print_warning)
     try:
@@ -112,14 +110,8 @@ def run_and_show(
     report = report.with_warnings(outputs.warnings())
     saved = save(report, run_dir.path)
     run_dir.release()
-    show_report(
-        report,
-        settings,
-        power=power_text(config, report),
-        rewards=rewards_text(config),
-        json=json,
-        warned=frozenset(f"{name}: {text}" for name, text in live.printed),
-    )
+    warned = frozenset(f"{name}: {text}" for name, text in live.printed)
+    show_report(config, report, settings, json=json, warned=warned)
     if notice := cut_notice(report.record.processes, is_fleet=True):
         print_warning(notice)
     return fleet_exit_code(report) if saved else EXIT_INTERNAL
@@ -141,8 +133,7 @@ def power_text(config: FleetConfig, report: Report) -> str | None:
 def rewards_text(config: FleetConfig) -> str | None:
     """Describes what each reward pays for a result and what that result costs on this machine.
 
-    Covers only rewards whose price was derived from a measured cost. Returns None if there are no
-    such rewards.
+    Covers only rewards whose price was derived from a measured cost.
     """
     parts = [
         f"{reward.name} paid {joules(reward.pays_credits)} for work that costs "
@@ -169,18 +160,11 @@ def save(report: Report, run_dir: Path | None) -> bool:
 
 
 def show_report(
-    report: Report,
-    settings: Settings,
-    *,
-    json: bool,
-    power: str | None = None,
-    rewards: str | None = None,
-    warned: frozenset[str] = frozenset(),
+    config: FleetConfig, report: Report, settings: Settings, *, json: bool, warned: frozenset[str]
 ) -> None:
     """Prints a fleet report as tables or JSON, followed by warnings and hints.
 
-    `power` and `rewards` are summary lines from `power_text` and `rewards_text`. `warned` has the
-    warnings that were printed during the run.
+    `warned` has the warnings that were printed during the run.
     """
     if json:
         sys.stdout.write(report.to_text())
@@ -192,7 +176,7 @@ def show_report(
         print_data("")
         print_data(report_table(report, width=width))
         print_data("")
-        print_data(summary(report, power=power, rewards=rewards))
+        print_data(summary(report, power=power_text(config, report), rewards=rewards_text(config)))
         _show_findings(report)
     # Preserve ordering when stdout and stderr are the same file.
     sys.stdout.flush()
@@ -235,11 +219,6 @@ def fleet_exit_code(report: Report) -> int:
 
 
 def single_exit_code(report: Report) -> int:
-    """Returns the CLI's exit code for a run of a single process.
-
-    A credit ledger that does not balance takes precedence, followed by an interrupted run.
-    Otherwise the code is derived from the outcome and exit code of the process.
-    """
     if not report.conservation_ok:
         return EXIT_INTERNAL
     if report.record.interrupted:

@@ -1,4 +1,8 @@
-"""`maxwell run -- COMMAND`: runs a metered Linux command in the foreground."""
+"""`maxwell run -- COMMAND`: runs a metered Linux command in the foreground.
+
+Both entry points turn click's parameters into an `argv` for `_run`. That checks the flags, locks
+the directory of `--out`, blocks in the engine's `run_command`, and prints the bill.
+"""
 
 from __future__ import annotations
 
@@ -100,13 +104,13 @@ def _run(
     variables = read_variables(cast("tuple[str, ...]", options["env"]), files)
     if requests_vm(options) and not settings.quiet:
         _announce_vm(options, settings)
-    run_dir = replaced = None
+    run_dir = move_notice = None
     if options["out"] is not None:
         from maxwell.batch.runs.directories import claim_run_directory
         from maxwell.records.run_directory import RunDirectory
 
         run_dir = RunDirectory(cast("Path", options["out"]))
-        replaced = claim_run_directory(run_dir, quiet=settings.quiet)
+        move_notice = claim_run_directory(run_dir, quiet=settings.quiet)
     node = {key: options[key] for key in ("budget", "power", "model_power", "duration", "cells")}
     if options["erasure_tax"]:
         node["command_erasure_tax"] = True
@@ -130,7 +134,7 @@ def _run(
         warned.add(text)
         _print_status(f"warning: {text}")
 
-    def begin(entry: ProcessEntry) -> None:
+    def announce(entry: ProcessEntry) -> None:
         if not settings.quiet:
             how = confined or "not confined"
             _print_status(f"{entry.name}: metered by {entry.launch.metered_by}, {how}")
@@ -145,17 +149,17 @@ def _run(
 
     def start() -> None:
         if run_dir is not None:
-            run_dir.clear()
-        if replaced is not None:
-            print_note(replaced)
+            run_dir.clear()  # Only now is an earlier run moved away, so a failed start leaves it.
+        if move_notice is not None:
+            print_note(move_notice)
 
     try:
         with explicit_line_endings() if has_terminal else nullcontext():
-            # With --json, stdout is reserved for the report.
+            # With --json, stdout is reserved for the report, so the command's goes to descriptor 2.
             result = run_command(
                 command,
                 streams=(stdin, 2 if as_json else None, None),
-                on_ready=begin,
+                on_ready=announce,
                 in_foreground=True,
                 on_start=start,
                 on_progress=_print_status if settings.progress and not settings.quiet else None,
@@ -176,7 +180,6 @@ def _run(
 
 
 def _announce_vm(options: Mapping[str, object], settings: Settings) -> None:
-    """Prints the VM's image and monitor."""
     from maxwell.cli.ui.vm_progress import local_backend, vm_line
 
     backend = local_backend(settings, emulate=bool(options["emulate"]))

@@ -45,8 +45,6 @@ def command(
         )
     snapshot = _read(status)
     if json:
-        import msgspec
-
         print_json(snapshot)
     elif prometheus:
         import msgspec

@@ -74,8 +74,10 @@ def drain(
 
     member = _cluster_request(node, drain_request(name, on=not off, deadline=deadline))
     shown = ""
+    # The node clears `drain_deadline` when it passes. Until then, print each change of progress.
     while member.state == "draining" and member.drain_deadline and member.jobs and not detach:
-        if shown != (shown := drain_line(member)):
+        if (line := drain_line(member)) != shown:
+            shown = line
             sys.stderr.write(f"{shown}\n")
         time.sleep(_POLL_S)
         found = (one for one in _cluster_request(node, nodes()) if one.name == name)
@@ -138,7 +140,10 @@ def _list_nodes(node: str | None) -> list[ClusterNode] | StandaloneNode:
 
 
 def _with_outage(nodes: list[ClusterNode], status: Membership | None) -> list[ClusterNode]:
-    """Replaces outdated states and prints a warning if the node has lost its cluster."""
+    """Shows the states that may be outdated as `unknown`, and warns why.
+
+    `status` is the answering node's own membership. Unless it is `joined`, all rows are outdated.
+    """
     from maxwell.cluster.node_api_models import ClusterNode
 
     for warning in status.warnings if status else ():

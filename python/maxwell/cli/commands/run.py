@@ -1,4 +1,15 @@
-"""`maxwell run`: runs a fleet file, a module or a command in the foreground."""
+"""`maxwell run`: runs a fleet file, a module or a command in the foreground.
+
+`command` takes the first of these cases that applies, and rejects the flags of the others:
+
+1. With `--tasks` or `--sandboxes`, `run_tasks` starts a *private node*, a daemon for this run only.
+2. A command after `--`, or a SCRIPT.py without `--wasm`, goes to `run_linux_command`.
+3. A fleet file goes to `_run_fleet_file`.
+4. A Wasm module becomes a fleet of one process for `_run_single`. `--wasm` makes CPython that
+   module, with the script as its argument.
+
+`job` collects the flags that come from `config.job_options`, keyed by each option's `term`.
+"""
 
 from __future__ import annotations
 
@@ -75,6 +86,7 @@ _PRIVATE_NODE_ONLY: Final = tuple(
     for option in PRIVATE_NODE_OPTIONS
     if option.key != "deadline" and option not in options_of("run")  # `run` has its own --timeout.
 )
+"""The flags of `maxwell submit` that `run` accepts only when it starts a private node."""
 _BATCH_ONLY: Final = {  # The parameters that require `--tasks`.
     *("vary", "pick", "pick_margin", "repeat", "shuffle", "tasks_max", "solved_min"),
     *("judge_only", "reveal", "replay"),
@@ -88,7 +100,7 @@ _FOREGROUND_ONLY: Final = {
 
 
 class _RunCommand(TargetCommand):
-    """Lists the options that need a private node apart, and after `--tasks` only a batch's."""
+    """Lists a private node's options apart. `--tasks FILE --help` omits what a batch rejects."""
 
     def listed_options(self, ctx: click.Context) -> Iterator[tuple[str, click.Option]]:
         is_batch = isinstance(ctx.params.get("tasks"), str)
@@ -379,7 +391,6 @@ def _check_node_flags(context: click.Context, *, is_batch: bool, has_sandboxes: 
 
 
 def _with_heat(config: FleetConfig, sensor: str | None) -> FleetConfig:
-    """Returns `config` with its temperature sensor set to `sensor`, unless `sensor` is None."""
     if sensor is None:
         return config
     import msgspec
@@ -416,7 +427,7 @@ def _run_fleet_file(
 
 
 def _announce_vms(config: FleetConfig, settings: Settings) -> None:
-    """Prints the monitor of a fleet's VMs."""
+    """Prints how many of a fleet's VMs each virtual machine monitor, such as QEMU, will run."""
     vms = [process for process in config.processes if process.vm]
     if not vms:
         return
@@ -428,7 +439,6 @@ def _announce_vms(config: FleetConfig, settings: Settings) -> None:
 
 
 def _announce_commands(config: FleetConfig) -> None:
-    """Prints the start-up warnings of a fleet's commands."""
     commands = [process for process in config.processes if process.command]
     if not commands:
         return
@@ -445,7 +455,7 @@ def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, js
     from maxwell.engine.runner.fleet import run_fleet
 
     run_dir = None if out is None else RunDirectory(out)
-    replaced = None if run_dir is None else claim_run_directory(run_dir, quiet=settings.quiet)
+    move_notice = None if run_dir is None else claim_run_directory(run_dir, quiet=settings.quiet)
     waiting = WaitingLine(settings)
     # With --json, stdout is reserved for the report.
     streams = GuestStreams(sys.stderr if json else sys.stdout, sys.stderr)
@@ -458,10 +468,10 @@ def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, js
     def start() -> None:
         if run_dir is None:
             return
-        run_dir.clear()
-        if replaced is not None:
+        run_dir.clear()  # Only now is an earlier run moved away, so a failed start leaves it.
+        if move_notice is not None:
             waiting.clear()
-            print_note(replaced)
+            print_note(move_notice)
 
     # After an interrupt, do not block indefinitely on a stalled reader.
     timeout_s: float | None = INTERRUPTED_S
@@ -508,7 +518,6 @@ def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, js
 
 
 def stream_warnings(unread_bytes: int, failures: Mapping[str, OSError]) -> tuple[str, ...]:
-    """Returns warnings about lost guest output, ignoring broken pipes."""
     from maxwell.units import format_bytes
 
     warnings = [

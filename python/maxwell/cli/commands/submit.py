@@ -136,7 +136,7 @@ def build_work(target: str, options: dict[str, Any], address: Address) -> Submis
     options["vary"] = _read_vary(options["vary"]) if options["vary"] else None
     options["stdin"], options["files"] = split_inputs(options["stdin"])
     assigned = [text.partition("=")[0] for text in options["env"] if "=" in text]
-    shell = Shell(assigned, options.pop("env_files"), _print_note)
+    shell = Shell(assigned, options.pop("env_files"), lambda text: print_note(f"maxwell: {text}"))
     options["env"] = read_variables(options["env"], shell.env_files)
     terms = cast("Terms", options)
     program = _script_command(target, terms, address) if is_script else [target]
@@ -162,7 +162,6 @@ def send_work(
 
 
 def start_work(client: SyncNode, work: Submission, settings: Settings) -> list[str]:
-    """Submits work, prints its warnings and returns its names."""
     _show_notices(client, settings)
     with show_vm_preparation(client, work, settings):
         names = [process.name for process in client.send(work)]
@@ -206,7 +205,7 @@ def _check_flags(options: dict[str, Any], *, is_command: bool) -> None:
     if options["tasks"] is not None:
         if options.get("count") is not None:
             raise click.UsageError("--tasks and --count are mutually exclusive")
-        options = {**options, "count": 1}  # The list is read only if the flags are valid.
+        options = {**options, "count": 1}  # Stands in for the size of the list, still unread.
     check_flags("submit", options, is_command=is_command)
 
 
@@ -230,11 +229,6 @@ def _script_command(script: str, terms: Terms, address: Address) -> list[str]:
     return [str(find_python(os.environ)), find_script(script)]
 
 
-def _print_note(text: str) -> None:
-    print_note(f"maxwell: {text}")
-
-
 def _report_upload(content: UploadFile) -> None:
-    """Prints a progress message for a large upload."""
     if content.size >= UPLOAD_NOTICE_BYTES:
         print_note(f"maxwell: sending {content.path}, {content.size >> 20:,} MiB")

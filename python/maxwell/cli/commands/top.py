@@ -53,7 +53,6 @@ _MOVES: Final = {"up": -1, "down": 1, "page up": -20, "page down": 20, "home": -
 
 
 def _key_lines() -> list[str]:
-    """Returns one help line per key binding."""
     from maxwell.cli.ui.top_view import ORDERS
 
     keys = [
@@ -112,7 +111,12 @@ def _print_snapshot(sample: Sample) -> None:
 
 
 class Top:
-    """Terminal event loop for `maxwell top`."""
+    """Terminal event loop for `maxwell top`.
+
+    The `_listen` thread stores the node's samples, or a `_failure`, and wakes `run` through a pipe.
+    `run` redraws after each wake-up or keypress. A key closes an open `_page`, or else edits an
+    open `_prompt`, or else is a command. A prompt is a question and the action for its answer.
+    """
 
     def __init__(self, node: SyncNode) -> None:
         from maxwell.cli.ui.top_view import TopView
@@ -186,25 +190,24 @@ class Top:
             if self._page:
                 self._page = ""
             elif self._prompt is not None:
-                self._edit(self._prompt, key)
+                self._edit_prompt(self._prompt[1], key)
             elif key == "q":
                 return False
             else:
                 self._handle_key(key)
         return True
 
-    def _edit(self, prompt: tuple[str, Callable[[str], object]], key: str) -> None:
-        """Handles a keypress while a prompt is open."""
+    def _edit_prompt(self, on_submit: Callable[[str], object], key: str) -> None:
         if self._is_yes_or_no:
             self._prompt = None
             if key in ("y", "Y"):
-                self._run_action(lambda: prompt[1](key))
+                self._run_action(lambda: on_submit(key))
         elif key == "back":
             self._typed = self._typed[:-1]
         elif key in ("enter", "escape"):
             text, self._typed, self._prompt = self._typed, "", None
             if key == "enter" and text:
-                self._run_action(lambda: prompt[1](text))
+                self._run_action(lambda: on_submit(text))
         elif len(key) == 1 and key.isprintable():
             self._typed += key
 
@@ -222,7 +225,7 @@ class Top:
             self._filter("")
         elif key in ("?", "h"):
             self._page = "\n".join([*_key_lines(), "", _BACK])
-        elif view.sort_by(key) or name is None:
+        elif view.sort_by(key) or name is None:  # The remaining keys need a selected process.
             return
         elif key == "k":
             self._open_prompt(
@@ -248,13 +251,11 @@ class Top:
         self._is_yes_or_no = one_key
 
     def _show_bid(self, process: Process) -> None:
-        """Shows a process's balance and bid in the status line."""
         from maxwell.views.process_list_format import bid_text
 
         self._status = bid_text(process)
 
     def _run_action(self, action: Callable[[], object]) -> None:
-        """Runs an action and shows any error in the status line."""
         try:
             action()
         except MaxwellError as error:

@@ -1,4 +1,10 @@
-"""Judges each recorded card's counter, and the bills of its jobs. `trace` explains the phases."""
+"""Judges each recorded card's energy counter, and the bills of its jobs.
+
+A card is sampled in *phases*: `idle`, with an unused CUDA `context`, under `load`, and with that
+load `frozen`. These show whether its readings can be trusted. Each later phase is one job. The
+bills of `heavy` and `light` must match the energy above idle in their samples. `total_uj` is the
+cumulative energy that bills use, and µJ / ms = mW, so two samples give a mean power.
+"""
 
 from __future__ import annotations
 
@@ -81,8 +87,8 @@ class _CardTrace:
         # `held` lists the samples during which a process was on the card.
         if held := [index for index, sample in enumerate(samples) if sample.processes]:
             samples = samples[: held[-1] + 1 + LAG_POLLS]
-            # The card may have rested lower before the job than in the idle phase. CUDA wakes it
-            # before its process is listed, so only the first half of that time counts.
+            # If the card drew clearly less just before the job than in the idle phase, that is the
+            # baseline. CUDA wakes it before listing the process, so use half the earlier samples.
             if (quiet := held[0] // 2) > 2 * LAG_POLLS:
                 before_mw = _mean_mw(samples[0], samples[quiet])
                 if 4 * before_mw < 3 * idle_mw:  # More than a missed counter update explains.
@@ -139,6 +145,7 @@ class _CardTrace:
         return "warning", f"{detail}; the load may have been unsteady"
 
     def _freeze(self) -> _Verdict:
+        """Finds how soon after SIGSTOP the power falls halfway from `load` to `context`."""
         samples = [self._phase("load")[-1], *self._phase("frozen")]
         halfway_mw = (self._power_mw("context") + self._power_mw("load")) // 2
         for index, sample in enumerate(samples[:-1]):
@@ -146,13 +153,8 @@ class _CardTrace:
             window = samples[: index + 4]
             if _mean_mw(sample, window[-1]) < halfway_mw:
                 used = format_energy(_above_uj(window, self._power_mw("context")))
-                return (
-                    "ok",
-                    (
-                        f"power fell within {window[-1].at_ms - samples[0].at_ms} ms, "
-                        f"after {used} more"
-                    ),
-                )
+                elapsed_ms = window[-1].at_ms - samples[0].at_ms
+                return "ok", f"power fell within {elapsed_ms} ms, after {used} more"
         return "warning", "power did not fall while the load was frozen"
 
     def _job(self, job: GpuJob) -> _Verdict:
@@ -179,6 +181,7 @@ class _CardTrace:
 
 
 def _budget(job: GpuJob, used_uj: int) -> _Verdict:
+    """Passes a job that was stopped between half its budget and its budget plus its reserve."""
     overrun_uj = max(used_uj - job.budget_uj, 0)
     detail = (
         f"{format_energy(used_uj)} of {format_energy(job.budget_uj)}; "

@@ -1,4 +1,9 @@
-"""Classifies a CLI target as a fleet file, a module or a command after `--`."""
+"""Classifies the *target* of `run` or `submit` as a fleet file, a module or a command.
+
+Click drops `--`, so `TargetCommand` first counts the words after it. The target follows `--` if
+that count is one more than its arguments: `-- python x.py` has two words and one argument. Most
+of the remaining code gives hints for mistakes, above all a forgotten `--`.
+"""
 
 from __future__ import annotations
 
@@ -42,11 +47,11 @@ class TargetCommand(Command):
         except click.NoSuchOption as error:
             # After a program's name, the option is probably that program's, and `--` is missing.
             before = args[: args.index(error.option_name)] if error.option_name in args else []
-            first = next((at for at, word in enumerate(before) if _is_program(word)), None)
+            program_at = next((at for at, word in enumerate(before) if _is_program(word)), None)
             of_submit = _submit_option(ctx, error.option_name)
             if after and (of_submit is not None or error.option_name == "--replay"):
-                first = None  # The word is a value, as in `--name test --wait -- agent`.
-            if first is None or "--" in before:
+                program_at = None  # `test` is only a value in `--name test --wait -- agent`.
+            if program_at is None or "--" in before:  # The option may be another subcommand's.
                 if error.option_name == "--count":
                     raise HintedUsage(
                         f"{error.option_name} requires a node or a fleet file",
@@ -70,7 +75,7 @@ class TargetCommand(Command):
                         "start a node with `maxwell up`, then use `maxwell submit`",
                     ) from error
                 raise
-            raise _missing_dashes_error(ctx, args[first:]) from error
+            raise _missing_dashes_error(ctx, args[program_at:]) from error
 
 
 class TargetArgument(click.Argument):
@@ -85,7 +90,7 @@ class TargetArgument(click.Argument):
             from maxwell.config.schema import ENTRY_POINT
 
             (value,) = ENTRY_POINT
-            ctx.meta[_DASHES] = 1
+            ctx.meta[_DASHES] = 1  # As if the user had written it after `--`.
         return super().process_value(ctx, value)
 
 
@@ -141,7 +146,6 @@ def is_command_target(context: click.Context, target: str, args: Sequence[str]) 
 
 
 def _missing_dashes_error(context: click.Context, words: Sequence[str]) -> HintedUsage:
-    """Builds the usage error for a command given without `--`."""
     command_line = shlex.join(words)
     shown = command_line if len(command_line) <= _HINT_WIDTH else f"{shlex.quote(words[0])} …"
     return HintedUsage(
