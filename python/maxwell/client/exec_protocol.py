@@ -30,7 +30,7 @@ INPUT_BYTES_MAX: Final = 512 << 10
 SILENCE_MAX_S: Final = 300.0
 """A node waits at most 240 s for a job to start, and then sends heartbeats."""
 NOT_RUNNING: Final = "MX2002"
-"""The error for input after the command's end. The event stream reports how it ended."""
+"""The error for input after the command's end. The event stream reports how the command ended."""
 _STDOUT, _STDERR = 1, 2
 
 
@@ -120,7 +120,6 @@ def list_request(job: str) -> requests.ApiRequest[list[ExecCommand]]:
 
 
 def split_input(data: bytes | str) -> Iterator[ExecInput]:
-    """Yields the requests that send `data`."""
     view = memoryview(data.encode() if isinstance(data, str) else data)
     for start in range(0, len(view), INPUT_BYTES_MAX):
         block = view[start : start + INPUT_BYTES_MAX]
@@ -128,7 +127,7 @@ def split_input(data: bytes | str) -> Iterator[ExecInput]:
 
 
 class ExecState:
-    """Follows the event stream of one command."""
+    """Follows the event stream of one command. Call `feed` before `request`, which needs its ID."""
 
     def __init__(self, address: Address, job: str) -> None:
         self._address = address
@@ -195,7 +194,6 @@ def start_failure(command: str | Sequence[str], state: ExecState, text: bytes) -
 
 
 def require_success(command: str | Sequence[str], result: ExecResult) -> None:
-    """Raises `subprocess.CalledProcessError` unless the exit code is 0."""
     if result.exit_code:
         from subprocess import CalledProcessError
 

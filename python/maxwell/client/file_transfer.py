@@ -33,8 +33,10 @@ class MissingFileError(ModuleError, FileNotFoundError):
 class Upload:
     """Sends an archive while it is being produced.
 
+    If a local file cannot be read, `_read` ends the archive early and keeps the error. The job then
+    rejects the truncated archive, and `_outcome` raises the kept error in place of that rejection.
+
     Args:
-        url: the URL path.
         what: completes "failed to" in errors.
         parts: the archive.
         warnings: returns the warnings once the archive is complete.
@@ -66,7 +68,6 @@ class Upload:
                 pass
 
     def _read(self) -> bytes:
-        """Returns the next block. An error truncates the archive, which the job then rejects."""
         block = bytearray()
         try:
             while len(block) < _BLOCK_BYTES and (part := next(self._parts, None)) is not None:
@@ -93,7 +94,6 @@ class Download[T]:
     """Receives a whole archive before using it, so that a broken transfer changes nothing.
 
     Args:
-        url: the URL path.
         what: completes "failed to" in errors.
         use: turns the archive into the result.
         directory: holds the archive in an unnamed file, since `/tmp` is often in memory.
@@ -141,7 +141,7 @@ class Download[T]:
             always_warn(node.on_warning, self._report.take())
 
     def _temporary_file(self) -> IO[bytes]:
-        with suppress(OSError):  # A subdirectory may still be writable.
+        with suppress(OSError):  # The copy may still succeed, if it writes only to subdirectories.
             return TemporaryFile(dir=self._directory)
         return TemporaryFile()
 

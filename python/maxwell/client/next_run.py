@@ -83,7 +83,8 @@ class NextRunRequest:
     """A `retry` of a finished batch's unsolved tasks, or a `resume` of its unfinished ones.
 
     A client first calls `may_have_work`. If that is true, it asks the node for `kept_submission()`,
-    passes the answer to `submission`, and sends the result.
+    passes the answer to `submission`, and sends the result. A resume also judges the kept attempts
+    again if the judge's options, or its files (`has_judge_files`), have changed.
 
     Raises:
         ConfigError: MX1001 for an unknown option, MX1006 for an empty judge or choice of tasks.
@@ -94,7 +95,7 @@ class NextRunRequest:
             hint = choices_hint(word, _OPTIONS[command])
             raise ConfigError(f"a {command} has no option {word!r}", code="MX1001", hint=hint)
         batch = status.batch
-        # With every task solved, an edited judge is all that can give a retry work.
+        # A retry of a fully solved batch acts as a resume, in case the judge's files were edited.
         may_only_judge = bool(batch and batch.succeeded == batch.count and batch.has_judge_files)
         self._is_resume = command == "resume" or (may_only_judge and not terms.get("task"))
         self._status = status
@@ -119,11 +120,11 @@ class NextRunRequest:
         batch = self._status.batch
         if not batch or not (self._is_resume or self._task_ids):
             return has_tasks_left(self._status)
-        if has_grant_suffix(self._status.name):
+        if has_grant_suffix(self._status.name):  # The grant's holder would not see the suffix.
             raise missing_grant(self._status.name)
         is_changed = bool(self._task_ids) or self._has_new_judge or self._tasks is not None
         has_new_pick = self._pick is not None or self._pick_margin is not None
-        # The node decides whether a pick needs more rows, and refuses a threshold for one.
+        # Only the node knows whether `--pick` needs more rows, and it refuses `solved_min` for one.
         affects_pick = batch.pick is not None and bool(self._solved_min or self._tasks_max)
         may_be_open = batch.has_unfinished or batch.has_judge_files
         return is_changed or has_new_pick or affects_pick or may_be_open

@@ -2,6 +2,10 @@
 
 A block creates a *grant*, which is a token with a dollar limit, on some node. It then points this
 process's provider variables at that node's gateway. A nested block narrows the enclosing grant.
+
+The environment belongs to the whole process, so all open blocks must nest in one chain, `_blocks`.
+Each has an `ExitStack`, which on exit restores the variables, waits for calls in flight, keeps the
+bill, revokes the grant, and stops the node if it is a private one that the block started.
 """
 
 from __future__ import annotations
@@ -67,7 +71,7 @@ class SpendLimit:
             reply = fetch_env(holder, options, _warn)
         self.name, self.variables = reply.name, reply.variables
         self._nested: list[SpendLimit] = []
-        self._final: Bill | MaxwellError | None = None
+        self._final: Bill | MaxwellError | None = None  # `_settle` sets it when the block ends.
 
     def bill(self) -> Bill:
         """Returns the bill so far, or the final one after the block."""
@@ -80,7 +84,7 @@ class SpendLimit:
             try:
                 models, calls = job.info().models, list(job.calls())
             except MaxwellError as error:
-                if error.code != "MX2002":  # The job exists from its first call.
+                if error.code != "MX2002":  # "Not found" only means that there has been no call.
                     raise
                 models, calls = (), []
         groups = split_bill(calls, CONVERSATION, total(models))
@@ -158,7 +162,8 @@ def spend_limit(
             stack.push(limit._settle)
             stack.enter_context(routed(limit.variables))
             if _blocks:
-                _blocks[-1][1].push(stack)  # A task's block cannot outlive the enclosing one.
+                # The enclosing block's exit closes ours too, in case an asyncio task is still here.
+                _blocks[-1][1].push(stack)
             _blocks.append((limit, stack))
             stack.callback(_blocks.pop)
             _enclosing.set(tuple(block for block, _ in _blocks))
@@ -190,13 +195,13 @@ def _open_outermost(
     is_selected = not is_in_job and (address.grant or os.environ.get(NODE_VARIABLE))
     if node or grant or is_selected or spend_max is None:
         return _open(stack, address, spend_max, options)
-    if not is_in_job:
+    if not is_in_job:  # Nothing selects a node, so try the user's own before a private one.
         try:
             return _open(stack, address, spend_max, options)
         except MaxwellError as error:
             if error.code not in {"MX2001", "MX1050"}:  # It is not running, or lacks a key.
                 raise
-            stack.close()
+            stack.close()  # Revokes the grant of the failed attempt. The stack stays usable.
             if error.code != "MX2001":
                 _warn(f"using a private node: {error.message}")
     if not environment.is_set_up(os.environ):

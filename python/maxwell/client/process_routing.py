@@ -40,7 +40,7 @@ def routed(variables: Mapping[str, str]) -> ExitStack:
     if guard.NAMES_VARIABLE in wanted:  # The guard keeps `.env` files from undoing the routing.
         guard.install()
     undo.enter_context(refusing_other_clients(key))
-    undo.callback(_swap_openai_client, _swap_openai_client({}))
+    undo.callback(_swap_openai_client, _swap_openai_client({}))  # Clears it now, restores it later.
     return undo
 
 
@@ -55,7 +55,7 @@ def _swap_openai_client(state: Mapping[str, object]) -> Mapping[str, object]:
 
 
 def _update(changes: Mapping[str, str | None]) -> None:
-    # The guard must end before the real keys return.
+    # Change the guard's variable first: while that is set, the real keys could not be restored.
     for name in sorted(changes, key=lambda name: name != guard.NAMES_VARIABLE):
         value = changes[name]
         if value is None:
@@ -136,7 +136,7 @@ def _check(sdk: _Sdk, client: object, key: str) -> None:
 
 
 def _provider_at(url: str) -> str:
-    """Returns the provider that has a URL by default or, if it is skipped, in a variable."""
+    """Returns the provider at `url`. A variable's URL counts only for one in `SKIP_VARIABLE`."""
     skipped = listed_names(os.environ, SKIP_VARIABLE)
     for name, spec in known_providers(os.environ).items():
         own = (os.environ.get(variable, "") for variable in spec.addresses if name in skipped)

@@ -46,7 +46,6 @@ if TYPE_CHECKING:
     from maxwell.records.threshold import Threshold
 
 ERROR_STATUS_MIN: Final = 400
-"""The lowest HTTP error status."""
 _NOT_FOUND: Final = 404
 _BUSY: Final = 503
 _VERSION_MISMATCH_CODES: Final = ("MX1001", "MX1004")
@@ -77,7 +76,6 @@ class RawResponse(NamedTuple):
 
 
 def node_info() -> ApiRequest[Node]:
-    """Requests the node's status."""
     return ApiRequest("GET", f"{API}/node", Node)
 
 
@@ -116,7 +114,6 @@ def process(name: str) -> ApiRequest[Process]:
 
 
 def why(name: str) -> ApiRequest[str]:
-    """Requests an explanation of a process's exit or current state."""
     return ApiRequest("GET", process_path(name, "/why"), str)
 
 
@@ -189,7 +186,6 @@ def close_account(name: str) -> ApiRequest[Account]:
 
 
 def supply() -> ApiRequest[Supply]:
-    """Requests the node's credit totals."""
     return ApiRequest("GET", f"{API}/supply", Supply)
 
 
@@ -223,7 +219,6 @@ def upload_path(digest: str) -> str:
 
 
 def process_path(name: str, detail: str = "") -> str:
-    """Returns the URL path of a process or one of its subresources."""
     if "/" in name:  # Even a quoted slash would select another route.
         hint = "for a task, pass the name of its job; `maxwell report` lists a batch's jobs"
         raise NodeError(f"process {name!r} not found", code="MX2002", hint=hint)
@@ -329,7 +324,6 @@ def decode_response[T](call: ApiRequest[T], address: Address, reply: RawResponse
 
 
 def decode_event(line: bytes) -> Change | Sample:
-    """Decodes one line of the event stream."""
     kind = Change if line.startswith(b'{"change"') else Sample
     return decoder_of(kind).decode(line)
 
@@ -347,7 +341,6 @@ def returncode(ended: Process) -> int | None:
 
 
 def decode_error(address: Address, reply: RawResponse) -> MaxwellError:
-    """Converts an error response to an exception."""
     try:
         error = decoder_of(Error).decode(reply.content)
     except msgspec.DecodeError:
@@ -364,13 +357,11 @@ def decode_error(address: Address, reply: RawResponse) -> MaxwellError:
 
 
 def _protocol_error(address: Address, detail: str, reply: RawResponse) -> NodeError:
-    """Returns the error for a response that does not match this version's API."""
     hint = _version_hint(reply) or "check the node's address and port"
     return NodeError(f"unexpected response from {address}: {detail}", hint=hint)
 
 
 def _version_hint(reply: RawResponse) -> str:
-    """Returns a hint if the daemon's version differs from the client's."""
     name, _, version = reply.server.partition("/")
     if name != "maxwell" or version == __version__:
         return ""
@@ -381,7 +372,6 @@ def _version_hint(reply: RawResponse) -> str:
 
 
 def connection_error(address: Address, detail: str) -> NodeError:
-    """Returns the error for a connection that failed during a request."""
     return NodeError(
         f"lost the connection to the node at {address}: {detail}",
         hint="check the output of `maxwell up` for details",

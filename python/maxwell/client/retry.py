@@ -1,6 +1,8 @@
 """Completes the submission that a node kept for a batch with its caller's keys and limits.
 
 A node keeps no secrets after a batch ends. `withheld_env` names the variables that it has dropped.
+The new `env` has three layers, of which later ones win: the kept variables, the withheld ones and
+provider settings that the caller's environment `offered`, and those that were `given` explicitly.
 """
 
 from __future__ import annotations
@@ -68,7 +70,6 @@ def has_tasks_left(status: Process) -> bool:
 
 
 def missing_grant(name: str) -> ConfigError:
-    """Returns the error for a batch that belongs to a grant that the caller lacks."""
     return ConfigError(
         f"batch {name!r} belongs to a grant",
         code="MX1009",
@@ -87,8 +88,6 @@ def retry_submission(
 
     Args:
         kept: what the node kept of the batch's last submission.
-        terms: the options to change.
-        address: the node.
         inherits: whether to take keys from this process's environment, as `maxwell submit` does.
             By default, it does if the batch had keys and `terms` has no `env`.
 
@@ -101,7 +100,7 @@ def retry_submission(
         here = [os.path.join(base, os.path.expanduser(text)) for text in added]
         earlier = cast("Sequence[str]", (kept.process or {}).get("dirs", ()))
         process["dirs"] = list(dict.fromkeys([*earlier, *here]))
-    for switch in ("soft_limit", "transcripts"):
+    for switch in ("soft_limit", "transcripts"):  # `process_table` has dropped every False.
         if terms.get(switch) is False:
             process.pop(switch, None)
     if terms.get("preload") is False:
@@ -119,7 +118,8 @@ def retry_submission(
     # Take a provider's address and key both from the caller, so that no key goes to another's host.
     wanted = {*kept.withheld_env, *server_variables(offered)}
     env |= {k: v for k, v in offered.items() if k in wanted or is_provider_variable(k)}
-    if process.get("env_only") and not address.requires_upload:  # It had this environment.
+    # A job with `env_only` got its caller's whole environment, so its other secrets are here too.
+    if process.get("env_only") and not address.requires_upload:
         own = utf8_variables(os.environ)
         lacking = (name for name in kept.withheld_env if name in own and name not in env)
         env |= {name: own[name] for name in lacking if not is_provider_variable(name)}
@@ -149,14 +149,16 @@ def _caller_variables(
 def _with_local_sources(work: Submission, address: Address) -> Submission:
     """Refers to the local files and directory again, because the node's uploads expire.
 
-    The node could name any local path, so each must be one that this machine is known to have sent.
+    `work.files` maps each local path to its digest at the last upload. The node supplies those
+    paths, and could name any of our files. So each must be in this machine's record of uploads,
+    or still have that digest, or be the current directory.
     """
     uploaded, process = work.files, dict(work.process or {})
     if work.directory:
         paths = (path for path, digest in uploaded.items() if digest == work.directory)
         process["folder"] = next(paths, "")
     work = replace(work, process=process, files={}, directory="", folder="/")
-    checked = work
+    checked = work  # Only for the trial `pack` below, which needs to know of the directory.
     if folder := str(process.get("folder", "")) if uploaded else "":
         checked = replace(work, directory=uploaded.get(folder, ""))
     if checked.directory or uploads_directory(work, address):

@@ -1,4 +1,8 @@
-"""Uploads a VM's working directory to a remote node, and writes the job's results back."""
+"""Uploads a VM's working directory to a remote node, and writes the job's results back.
+
+The node returns an archive of the job's changes, and a *manifest* of what was uploaded. A local
+file that differs from the manifest has been edited since, so it is not overwritten.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +52,7 @@ if TYPE_CHECKING:
 
 _HINT: Final = "run the command from a project directory, or an empty one"
 _PROTECTED_NAMES: Final = frozenset({b".venv"})
-"""Where other tools would run what the job wrote."""
+"""The job may not write here, because other tools would run what it wrote."""
 
 
 def local_directory(work: Submission) -> Path:
@@ -114,7 +118,10 @@ def _origin(directory: Path) -> str:
 
 
 def _check_entry(entry: TreeEntry) -> bool:
-    """Raises `OSError` for an entry that may hold secrets or cannot work on another machine."""
+    """Raises `OSError` for an entry that may hold secrets or cannot work on another machine.
+
+    The archiver skips such an entry with a warning, whereas returning True would skip it silently.
+    """
     mode = entry.status.st_mode
     if entry.name == ".env" or entry.name.startswith(".env."):
         raise OSError(errno.EPERM, "may contain secrets; use --env-file")
@@ -156,10 +163,10 @@ def write_results(
         directory.mkdir(parents=True, exist_ok=True)
         # Besides the uploaded paths, the manifest has four entries that describe the whole job.
         is_origin = before.pop(ORIGIN, None) == (stat.S_IFDIR, _origin(directory))
-        deleted = map(str, before.pop(DELETED, ())[1:])
+        deleted = map(str, before.pop(DELETED, ())[1:])  # Every entry starts with a file type.
         policy = policy._replace(keeps_originals=before.pop(DAMAGED, None) is not None)
         exclude = requested_patterns({"exclude": list(before.pop(EXCLUDE, ())[1:])})
-        # The node wrote the manifest, and no upload has a repository.
+        # No upload has a `.git`, so do not let the node's manifest claim one.
         before = {path: entry for path, entry in before.items() if ".git" not in path.split("/")}
         return extract_changes(
             archive,

@@ -1,4 +1,13 @@
-"""Chooses the columns that a new batch gives only to its judge, without being told to."""
+"""Chooses the columns that a new batch gives only to its judge, without being told to.
+
+Such a column is a *key*. The job or the judge *names* a column in its command line, and *reads* it
+in a script that this line runs. The first rule that applies decides:
+
+1. The user has listed the column in `judge_only` or `reveal`, or the job names it: nothing changes.
+2. It is called something like `answer`: it is a key.
+3. The job reads it: it stays visible, and the batch is refused if the judge names it too.
+4. The judge names it, or reads it while the job is seen to use other columns: it is a key.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +77,8 @@ def with_hidden_keys(body: Submission) -> Submission:
     hidden = {*map(variable_name, (*job.judge_only, *keys))}
     columns = [name for name in body.tasks.columns if variable_name(name) in hidden]
     read = [name for name in columns if reads_column(judge_code, name)]
-    if any(is_named(name, job.judge) for name in columns):  # `check_values` covers those keys.
+    # No task may lack a key that the judge reads. `check_values` covers those that the judge names.
+    if any(is_named(name, job.judge) for name in columns):
         read = [name for name in read if is_answer_key(name) and not is_named(name, job.judge)]
     check_keys(body.tasks, read)
     if not keys:
@@ -86,7 +96,6 @@ def _check_revealed(job: _Job, columns: Sequence[str]) -> None:
 
 
 def _keys(job: _Job, tasks: TaskList, base: Path, judge_code: str) -> list[str]:
-    """Returns the columns to hide: those named like answers, and those that only the judge uses."""
     names = job.env.keys() if tasks.variables is None else job.env.keys() & tasks.variables
     job_text = "\0".join([*job.command, job.image, job.folder, *(str(job.env[n]) for n in names)])
     job_code = _code(job.command, job, base)
@@ -134,7 +143,6 @@ def _code(words: Sequence[str], job: _Job, base: Path) -> str:
 
 
 def contested_error(column: str) -> ConfigError:
-    """Returns the error for a column that may be a key, or something that the job needs."""
     return ConfigError(
         f"the judge names the column {column!r}, which the job's code reads too",
         code="MX1009",

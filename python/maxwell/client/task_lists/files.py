@@ -66,7 +66,8 @@ def file_name(path: str) -> str:
 def read_rows(path: str, reading: Reading) -> Iterator[Row]:
     """Reads a file, or standard input for `-`, and returns its header followed by its tasks.
 
-    The suffix selects the format, or else the columns that the job names.
+    Excel and Parquet are known by their first bytes. For other files the suffix selects the format,
+    or else `_detect_format`. In the format `text`, each line is a task with the one column `task`.
 
     Raises:
         ConfigError: MX1002 if the file is not readable, MX1006 if a line is invalid.
@@ -97,6 +98,7 @@ def read_rows(path: str, reading: Reading) -> Iterator[Row]:
         return table_rows(text_records(text, name, suffix, reading), reading)
     check_layout(text, name, reading, is_json=kind == "json")
     is_array = kind == "json" and text.first_character == "["
+    # Refuse too many tasks before the slow parse. A cheap upper bound guards each exact count.
     if is_array and _TOO_MANY_STRINGS.match(text.json()):
         raise size_error(name)
     if is_array and sum(block.count("{") for block in text.blocks()) > BATCH_COUNT_MAX:
@@ -116,7 +118,7 @@ def _check_lines(sample: str, name: str, reading: Reading) -> None:
     from maxwell.engine.inference.prompt_file_formats import describe_structure
 
     first, _, rest = (part.strip() for part in sample.lstrip().partition("\n"))
-    may_be_closed = first.endswith("]") or len(sample) == _SAMPLE_LENGTH
+    may_be_closed = first.endswith("]") or len(sample) == _SAMPLE_LENGTH  # The `]` may be cut off.
     is_one_array = not rest and may_be_closed and re.match(r'\[\s*[{"]', first)
     if not (structure := "a JSON array" if is_one_array else describe_structure(sample, "")):
         return
@@ -162,7 +164,10 @@ def _decode(data: bytes, name: str) -> Text:
 
 
 def _detect_format(text: str, suffix: str, reading: Reading) -> _Format:
-    """Chooses columns over plain lines if the job names a column of the first line."""
+    """Chooses columns over plain lines if the job names a column of the first line.
+
+    Otherwise, lines of JSON objects are still JSON, unless the file is .txt or the job uses {task}.
+    """
 
     def is_used(column: str) -> bool:
         is_text_column = column.lower() == TEXT_COLUMN  # A line of text may read "Task".

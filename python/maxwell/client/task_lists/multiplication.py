@@ -74,7 +74,7 @@ def read_vary(option: object, provided: Sequence[str]) -> dict[str, list[str]]:
 
 
 def listed_values(values: object) -> list[object]:
-    """As in a race, a string is one value. An endless iterator is read only past the limit."""
+    """Lists a name's values. A string is one value, and an endless iterator is cut off."""
     if isinstance(values, str) or not isinstance(values, Iterable):
         return [values]
     return list(islice(cast("Iterable[object]", values), VARY_LENGTH_MAX))
@@ -137,6 +137,7 @@ def check_names_are_read(words: Sequence[str], terms: TaskTerms, vary: Vary, tex
     code = "\0".join([text, *texts])
     is_compiled = any("\0" in one for one in texts)
     has_function = function_of(words) or function_of(judge[-1])
+    # In these cases the job may read the name in code that we cannot see, so it passes.
     if not scripts or is_compiled or has_function or _OTHER_USE.search(code):
         return
     for name in unnamed:

@@ -3,6 +3,11 @@
 Compression, dictionaries, run lengths and shared prefixes let a few hundred bytes stand for
 gigabytes, and the footer need not say so. pyarrow has no limit of its own, and aborts on some
 damage. The process reads the file from stdin, and prints a `Survey` as JSON.
+
+A file consists of row *groups*, which store their values in *pages*. The *footer* states the size
+of each group's pages. `survey` first refuses a file whose footer shows an excess. It then raises
+the memory limit enough for one group's pages, and decodes a *slice* of rows at a time. Sizes are
+lower bounds, so "fits" is not final. Running out of memory even at 4 rows means a "large row".
 """
 
 # ruff: noqa: ANN401 - pyarrow has no type information
@@ -23,13 +28,13 @@ if TYPE_CHECKING:
 _MEMORY_BYTES: Final = 160 << 20
 """The memory limit of the process: over twenty times a slice of the largest rows."""
 _PAGE_COPIES: Final = 2
-"""Large pages raise that. Each is decompressed and decoded; a dictionary type adds a copy."""
+"""A page is in memory both decompressed and decoded. A dictionary type adds a third copy."""
 _SLICE_ROWS: Final = (1_024, 64, 4)
 """The numbers of rows to decode at once. The next one is tried if a slice is too large."""
 _SEPARATOR_BYTES: Final = 3
 """The least that a value adds to a list as JSON: its quotes and a comma, or a digit and `, `."""
 _FLOAT_EXCESS_BYTES: Final = 4
-"""The digit counted above, and what Arrow's `0.000001` has more than Python's `1e-06`."""
+"""Taken off a float's text: 1 that `_SEPARATOR_BYTES` has, and 3 for `0.000001` versus `1e-06`."""
 _VALUE_OVERHEAD_BYTES: Final = 64
 """Covers a string's length, index and levels, and the header of a page that has only that value."""
 _OUT_OF_MEMORY: Final = re.compile(r"bad_alloc|[Oo]ut of memory|alloc of size")
@@ -93,7 +98,7 @@ def survey(data: bytes, limits: Limits, allow_pages: Callable[[int], None]) -> S
         allow_pages((_PAGE_COPIES + has_dictionary_type) * min(group_bytes, limits.list_bytes))
         row_bytes = sum(group.total_byte_size for group in groups) // (file.metadata.num_rows or 1)
         found = _measure_rows(arrow, file, limits, row_bytes)
-        # If the pages of such a group do not fit, its rows may still be small.
+        # A group above the list's limit can exhaust the memory by itself, even with small rows.
         is_large = found.finding == "large row" and group_bytes > limits.list_bytes
         return Survey("large list") if is_large else found
     except (MemoryError, OSError, ValueError, RecursionError, arrow.ArrowException) as error:
@@ -126,6 +131,7 @@ def _judge_footer(file: Any, groups: list[Any], limits: Limits) -> Survey | None
 
 
 def _measure_rows(arrow: Any, file: Any, limits: Limits, mean_row_bytes: int) -> Survey:
+    """Sums the rows' sizes. After a slice that is too large, it continues with smaller slices."""
     slice_bytes_max = _SLICE_ROWS[-1] * limits.row_bytes
     columns = len(file.schema_arrow)
     measured_rows = measured_bytes = 0
@@ -190,7 +196,6 @@ def _least_bytes(arrow: Any, array: Any) -> int:
 
 
 def main() -> None:
-    """Takes the `Limits` from the arguments."""
     import_module("pyarrow.compute")
     import_module("pyarrow.parquet")
     data = sys.stdin.buffer.read()

@@ -65,7 +65,7 @@ def _spellings(text: str) -> dict[str, list[str]]:
 def other_spellings(column: str, text: str, provided: Sequence[str]) -> list[str]:
     """Returns a job's placeholders that differ from a column only in case or punctuation.
 
-    There are none if the job also has the exact one or its variable, and so tells them apart.
+    If the job also has the exact placeholder or variable, the others are taken as its own code.
     """
     names = _spellings(text).get(variable_name(column), [])
     if not names or is_used(column, text):
@@ -101,12 +101,7 @@ def is_assigned(name: str, text: str) -> bool:
 
 
 def check_names(text: str, judge: str, columns: Sequence[str], provided: Sequence[str]) -> None:
-    """Raises `ConfigError` if the job tries to use the columns, but would get none of their values.
-
-    Args:
-        text: the job's command, variables and directory.
-        provided: the names that have values without being columns.
-    """
+    """Raises `ConfigError` if the job tries to use the columns, but would get no task's value."""
     scripts = f"{text}\0{judge}"
     variables = column_variables(columns)
     # A shell expands only a variable's ASCII spelling, which is not set if two columns share it.

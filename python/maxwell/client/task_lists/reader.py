@@ -1,4 +1,12 @@
-"""Turns the `tasks` option into a checked task list."""
+"""Turns the `tasks` option into a checked task list.
+
+`read_task_list` reads the rows of a file, data frame or iterable. It adds the columns that the job
+asks for, such as `{meta.language}` or the `{id}` of its directory, and multiplies the rows by
+`vary` and `repeat`. Last, it checks the job's placeholders against the result.
+
+`words` is the job's command line. Its `text` also has its directory, image and variables.
+`provided` names fill placeholders without being columns of the list, as `attempt` does.
+"""
 
 from __future__ import annotations
 
@@ -100,14 +108,11 @@ def read_task_list(
     The job must then go through `respelled_job`, because a node fills only exact placeholders.
 
     Args:
-        words: the command, or the module and its arguments.
-        terms: the job's options.
-        on_warning: called with each warning.
         variables: the names in `env` that may have placeholders. By default, they are those
             whose values do not come from this process's environment.
         is_new: False for a further list of a batch. That may omit a column that Maxwell has added,
             and the node checks it against the batch's.
-        is_exact: that batch's `has_exact_values`.
+        is_exact: False for a batch of a release up to 0.6.0, which read some values differently.
 
     Raises:
         ConfigError: MX1002 if the file is unreadable, MX1006 if the list is invalid or too large,
@@ -127,7 +132,7 @@ def read_task_list(
         text, judge, [*provided, *vary], on_warning, is_new=is_new, is_exact=is_exact
     )
     tasks = _source_list(terms, reading)
-    if not tasks.vary:
+    if not tasks.vary:  # A given `TaskList` may be multiplied already.
         hidden = terms.get("judge_only") or ()
         hidden = [hidden] if isinstance(hidden, str) else hidden
         tasks = with_item_columns(tasks, text, hidden)
@@ -247,7 +252,7 @@ def _with_filled_id[Terms: TaskTerms](terms: Terms, tasks: TaskList) -> Terms:
 
 
 def _check_variants(terms: TaskTerms, tasks: TaskList) -> None:
-    """Anticipates the node's checks, so that a refused batch creates no directories."""
+    """Refuses variants that share a directory, as the node would, but before any is created."""
     template = task_template(tasks.columns, terms.get("escalate"))
     _, folder = split_folder(template, os.fspath(terms.get("cwd") or ""))
     check_tasks(replace(template, folder=folder, vary=tasks.vary), tasks.rows)
@@ -339,7 +344,10 @@ def make_base_directory(tasks: TaskList, terms: TaskTerms) -> str:
 def _collect(
     rows: Iterator[Row], name: str, directory: str, on_row: Callable[[Sequence[str]], None] | None
 ) -> TaskList:
-    """Checks each row as it is read, so that a list past a limit is not read to its end."""
+    """Checks each row as it is read, so that a list past a limit is not read to its end.
+
+    `header.values` grows when a later JSON object or dict has a new key. Earlier rows are padded.
+    """
     header = next(rows, None)
     first = next(rows, None)
     if header is None or first is None:
@@ -348,7 +356,7 @@ def _collect(
     check_columns(header.values, header.place)
     template = TaskTemplate([])
     tasks = EncodedRows()
-    padding_bytes = 0  # For the columns that earlier rows lack.
+    padding_bytes = 0  # The size of that padding as JSON, which counts towards the limit.
     for place, values in chain([first], rows):
         if added := len(header.values) - len(template.columns):
             check_columns(header.values, place)

@@ -1,4 +1,9 @@
-"""Reads tasks from a table whose first row names the columns."""
+"""Reads tasks from a table whose first row names the columns.
+
+`text_records` splits CSV or TSV into *records*, which span several lines if a quoted value does.
+`table_rows` turns those, or a workbook's, into tasks. It refuses tables that would run wrongly,
+such as one with a title above its header, without a header, or with the header twice.
+"""
 
 from __future__ import annotations
 
@@ -116,7 +121,7 @@ def _check_title(header: Row, top: list[Row], reading: Reading) -> None:
 
 
 def _number_duplicates(place: str, names: list[str], reading: Reading) -> list[str]:
-    """Numbers the columns that share a name, so that none of them stands for it."""
+    """Renames columns `x`, `x` to `x_1`, `x_2`. If the job uses `x`, they stay, and are refused."""
     for name in names[:COLUMNS_MAX]:
         count = names.count(name)
         if count > 1 and not reading.is_used(name):
@@ -137,7 +142,9 @@ def _declaration_and_header(text: Text) -> tuple[str, str]:
 def text_records(text: Text, name: str, suffix: str, reading: Reading) -> Iterator[Row]:
     """Yields the CSV or TSV records that have a value.
 
-    A TSV file is *plain* if its quotes are ordinary characters, which only its content can show.
+    A first line such as `sep=;` declares the separator. A TSV file is *plain* if its quotes are
+    ordinary characters, which is assumed only if it cannot be parsed otherwise. Stray quotes can
+    also parse, and merge rows: `_check_joined` reports the first record whose lines look like rows.
     """
     declared, header = _declaration_and_header(text)
     skipped = list(islice(text.find_all(_LINE), 1 if declared else 0))
@@ -168,6 +175,7 @@ def text_records(text: Text, name: str, suffix: str, reading: Reading) -> Iterat
         strict=True,
     )
     try:
+        # Refuse too many tasks early, with a quick pass that only counts the records.
         if text.line_breaks > BATCH_COUNT_MAX and _starts_with_short_records(text, read):
             with suppress(csv.Error):  # It is reported below, with its line.
                 records = read(islice(text.find_all(_LINE), len(skipped), None))
@@ -201,7 +209,7 @@ def _check_joined(place: str, count: int, reading: Reading, *, has_tabs: bool) -
 def _starts_with_short_records(
     text: Text, read: Callable[[Iterable[str]], Iterator[list[str]]]
 ) -> bool:
-    """Returns whether a file may have too many records, and not only values with many lines."""
+    """Returns whether the first 1 % of a file suggests at least half the most records allowed."""
     sample = text.open().read(text.length // _SAMPLE_DIVISOR)
     count = 0
     with suppress(csv.Error):  # The sample may end inside quotes.

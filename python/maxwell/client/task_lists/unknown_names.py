@@ -2,6 +2,9 @@
 
 Braces also occur in code. `_first_mistake` ignores those in a comment, in another tool's syntax or
 around a script's own variable. Doubtful ones count only if they nearly match a known name.
+
+A `Place` is a name in braces in a script. Its `quoting` is the shell's open quote, or `#` in a
+comment. Its `words` are its command so far, and it has `code` inside `python -c` and the like.
 """
 
 from __future__ import annotations
@@ -79,7 +82,10 @@ def check_settings(settings: Mapping[str, str], tasks: TaskTemplate) -> None:
 def _first_mistake(
     text: str, unknown: Iterable[Place], tasks: TaskTemplate, whole: str
 ) -> Place | None:
-    """Returns the first place in a text, which is part of a `whole`, that lacks its column."""
+    """Returns the first `unknown` place in `text` that was probably meant as a placeholder.
+
+    `text` is one argument, script or setting, and `whole` the entire command that contains it.
+    """
     known = [*tasks.columns, *tasks.provided]
     for place in islice((one for one in unknown if _is_name(one.name, tasks)), _NAMES_MAX):
         item = ITEM_PATH.fullmatch(place.name)
@@ -111,6 +117,7 @@ def _is_other_syntax(place: Place, before: str, whole: str) -> bool:
 
 
 def _may_be_code(place: Place, text: str) -> bool:
+    """Returns whether the braces may be a language's own, as in an f-string or awk's program."""
     if place.code is not None:
         return not place.code.is_shell and (
             not place.code.quote or _FORMATTED_STRING.search(text) is not None

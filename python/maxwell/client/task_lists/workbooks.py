@@ -1,4 +1,9 @@
-"""Reads the rows of an Excel workbook."""
+"""Reads the rows of an Excel workbook, which is a ZIP archive of XML *parts*.
+
+`_unpack` first bounds each part by searching its raw bytes, before openpyxl parses any. One sheet
+is then chosen by its header. Formulas are not calculated, so a missing saved result is refused.
+Cells become text. Percentages and leading zeros keep their format, as in `5%` and `00123`.
+"""
 
 from __future__ import annotations
 
@@ -114,7 +119,8 @@ def _unpack(data: bytes, name: str, reading: Reading) -> io.BytesIO:
                 _check_sheet(content, name, reading)
             elif "sharedStrings" in part.filename:
                 _check_items(content, b"si", name)
-                # openpyxl deletes each `x005F_`, which `_unescaped` needs. Nested, one survives.
+                # openpyxl deletes each `x005F_`, which `_unescaped` needs. So put one inside
+                # another: deleting the inner one leaves the outer.
                 content = content.replace(b"x005F_", b"x005" + b"x005F_" + b"F_")
             elif content.count(b"<") > _OTHER_TAGS_MAX:
                 raise task_error(name, f"its part {part.filename[:80]!r} is too large", _SAVE_HINT)
@@ -138,6 +144,7 @@ def _check_items(xml: bytes, tag: bytes, name: str) -> None:
     """Bounds what openpyxl holds of a part: one row or string, and all that is outside them."""
     starts = (found.start() for found in re.finditer(rb"<(?:\w{1,16}:)?%b[\s/>]" % tag, xml))
     other_tags = cell_count = 0
+    # Each span has one item, up to `item_end`, and then other tags. The first span has no item.
     for start, end in pairwise(chain([0], starts, [len(xml)])):
         item_end = max(start + 1, xml.rfind(tag + b">", start, end)) if start else 0
         other_tags += xml.count(b"<", item_end, end)
@@ -176,7 +183,7 @@ def _check_results(parts: zipfile.ZipFile, sheet_part: str, name: str, reading: 
 
 def _sheet_records(sheet: Any, name: str, reading: Reading, *, has_escapes: bool) -> Iterator[Row]:  # noqa: ANN401
     sheet.reset_dimensions()  # Some programs state too small a size.
-    width = 0
+    width = 0  # The number of cells in the header; 0 until that has been read.
     cell_count = 0
     has_warned = False
     for number, cells in enumerate(sheet.iter_rows(), start=1):
@@ -215,6 +222,7 @@ def _shown(number: Decimal, number_format: str) -> str | None:
         return None
     layout = number_format.replace("\\", "")
     digits = [*str(int(number)).zfill(layout.count("0"))]
+    # Fill the layout from the right. Any digits that are left over go in front.
     backwards = [digits.pop() if one == "0" else one for one in reversed(layout)]
     return "".join([*digits, *reversed(backwards)])
 
