@@ -205,7 +205,7 @@ class Shell(NamedTuple):
     assigned: Sequence[str]
     """The variables of `env` whose values the user wrote out. Only they can have placeholders."""
     env_files: Sequence[str]
-    """The files that others were read from, which a sandbox hides."""
+    """The files of `--env-file`. They may hold keys, so a sandbox hides them."""
     on_note: Callable[[str], None]
 
 
@@ -220,8 +220,6 @@ def build_submission(
 
     Args:
         target: a module path, or a command as an argument list.
-        terms: job options.
-        address: the node.
         on_warning: called with each warning about the tasks.
         shell: None for a client's `submit`, whose `env` replaces the environment.
     """
@@ -253,7 +251,8 @@ def _with_task_list(
     words = [str(word) for word in (*program, *terms.get("args", ()))]
     hidden = _as_list(terms.get("judge_only"))
     terms = {**terms, "judge_only_files": judge_only_files(terms)}
-    terms["judge_only"] = [*hidden, *_column_names(hidden, ())]  # The columns are unknown yet.
+    # Until the list is read, `a,b` could name one column or two, so hide both readings.
+    terms["judge_only"] = [*hidden, *_column_names(hidden, ())]
     tasks = read_task_list(words, terms, on_warning, assigned)
     words, terms = respelled_job(words, terms, tasks)
     return words[: len(program)], {
@@ -297,7 +296,7 @@ def _shell_submission(
             terms["masked_files"] = files_to_mask(shell.env_files, directory or ".")
     # A loopback port can be a tunnel, so a sandbox's provider keys go only through a socket.
     if address.socket or not is_confined:
-        # A private node inherits the keys anyway, but a resume requires only those submitted.
+        # A private node inherits our keys anyway. Submitting them makes a resume require them too.
         is_private_batch = address == PRIVATE_NODE and terms.get("tasks") is not None
         terms = with_caller_environment(terms, address, sends_keys=is_private_batch)
     if terms.get("image") and (*program, *terms.get("args", ())) == ENTRY_POINT:
@@ -314,17 +313,17 @@ def _check_local_command(program: str, terms: Terms) -> str | None:
     from maxwell.runtimes.command.program_check import check_program
 
     directory = os.fspath(terms.get("cwd") or "") or None
-    is_known = not requests_vm(terms)  # A VM looks the program up in its image.
+    can_check = not requests_vm(terms)  # A VM looks the program up in its image.
     if (tasks := _task_list(terms)) is not None:
         from maxwell.client.task_lists.reader import make_base_directory
 
         is_relative = "/" in program and not os.path.isabs(program)
         path = f"{directory}/{program}" if is_relative else program
-        is_known &= not _depends_on_task(path, terms, tasks)
+        can_check &= not _depends_on_task(path, terms, tasks)
         directory = make_base_directory(tasks, terms) or None
     if directory is not None and not os.path.isdir(directory):
         raise ConfigError(f"--workdir: no such directory: {directory}", code="MX1015")
-    if is_known:
+    if can_check:
         check_program(program, {**os.environ, **(terms.get("env") or {})}, directory)
     return directory
 
@@ -360,7 +359,8 @@ def submission(
 
         process["parallel"] = max(1, min(count, COUNT_MAX))
         has_default_parallel = "command" in process
-    if count is not None and "command" in process:  # A batch has these switches on by default.
+    # `process_table` drops False, but a batch must be told to turn off a switch such as `preload`.
+    if count is not None and "command" in process:
         negatable = (option for option in JOB_OPTIONS if option.flag and option.flag.negation)
         process |= {option.key: False for option in negatable if terms.get(option.term) is False}
     inputs = {path: os.fspath(file) for path, file in terms.get("files", {}).items()}
@@ -500,7 +500,6 @@ def _with_virtual_environment(terms: Terms, address: Address) -> Terms:
 
 
 def fleet_submission(path: str | os.PathLike[str]) -> Submission:
-    """Builds the submission for a fleet file."""
     file = os.path.abspath(path)
     return Submission(fleet=file, folder=os.path.dirname(file))
 

@@ -1,6 +1,11 @@
-"""A temporary node for tests: `maxwell.local_node()`.
+"""Runs `maxwell up` in a child process, for `maxwell.local_node()`, batches and races.
 
-Runs `maxwell up` with a temporary state directory, in a child that exits when its parent dies.
+Leaving the `with` block stops the node. If this process dies instead, there are three cases:
+
+- By default, the node dies with it, and a `Watchdog` process removes the state directory.
+- With `rescue`, the watchdog runs that command first. The node lives until the watchdog's end of a
+  pipe closes, so the command can still use it.
+- With a kept `state`, there is no watchdog, and the node gets SIGTERM.
 """
 
 from __future__ import annotations
@@ -50,14 +55,13 @@ _PREFIX: Final = "maxwell-private-"
 _REMOVE_SCRIPT: Final = (
     'state=$1; shift; [ $# = 0 ] && sleep 1 || "$@" "$state"; rm -rf -- "$state"'
 )
-"""Removes the state directory after the parent's death, once the node has stopped writing."""
+"""Runs the rescue command, or else gives the node a second to die, and then removes its state."""
 
 
 class LocalNode:
     """A sync and async context manager that runs `maxwell up` with the given options.
 
     Args:
-        options: the options of `maxwell up`.
         rescue: a command that runs if this process dies, with the state directory as its last
             argument. The node lives until the command exits or calls `stop_orphan`.
         rescue_fds: descriptors that stay open until then.
@@ -139,8 +143,8 @@ class LocalNode:
 
     def _start(self) -> Iterator[None]:
         """Starts the daemon and yields until it is ready; raises `NodeError` on failure."""
-        moved = {} if _has_short_temp_dir() else {"TMPDIR": "/tmp"}  # noqa: S108 - uses mkdtemp
-        parent = moved.get("TMPDIR")
+        temp_env = {} if _has_short_temp_dir() else {"TMPDIR": "/tmp"}  # noqa: S108 - uses mkdtemp
+        parent = temp_env.get("TMPDIR")
         self._directory = self._state or Path(tempfile.mkdtemp(prefix=_PREFIX, dir=parent))
         runtime = self._runtime or self._directory
         (runtime / CONNECTION_FILE).unlink(missing_ok=True)
@@ -162,7 +166,7 @@ class LocalNode:
                 stdin=pipe if self._rescue else subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=log,
-                env=child_environment() | moved,
+                env=child_environment() | temp_env,
                 process_group=None if is_kept else 0,
                 start_new_session=is_kept,
             )
@@ -203,7 +207,7 @@ def stop_orphan(state: Path, records: Path | None) -> None:
     is_signalled = False
     with suppress(OSError), (state / LOCK_FILE).open("rb") as lock:
         while time.monotonic() < deadline_s:
-            with suppress(BlockingIOError):
+            with suppress(BlockingIOError):  # The node holds this lock until it has exited.
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 break
             if not is_signalled and (info := read_connection_info(state)):

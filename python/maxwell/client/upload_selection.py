@@ -83,15 +83,16 @@ def uploads_directory(submission: Submission, address: Address) -> bool:
 
 
 def pack(submission: Submission, *, is_away: bool, has_grant: bool = False) -> UploadBundle:
-    """Collects the files that a submission needs. `is_away` is true for a remote node.
+    """Collects the files that a submission needs, and maps their names to digests in its `files`.
 
-    `has_grant` is true if the client authenticates with a grant.
+    A module's `inputs` are uploaded to any node. A remote one (`is_away`) also needs the module,
+    the standard input, or a fleet file and the files that it names. `has_grant` affects errors.
 
     Raises:
         ConfigError: MX2023 if a remote job needs a local directory, MX1101 if a file is missing.
     """
     files: dict[str, UploadFile] = {}
-    names: dict[str, str] = {}
+    digests: dict[str, str] = {}
     base = Path(submission.folder)
     is_batch = "count" in (submission.process or {})
     if is_away and is_batch:
@@ -99,14 +100,14 @@ def pack(submission: Submission, *, is_away: bool, has_grant: bool = False) -> U
     processes = [submission.process] if submission.process is not None else []
 
     def add(name: str, path: Path) -> None:
-        if name not in names:
-            names[name], size = digest_and_size(path)
-            files[names[name]] = UploadFile(path, size)
+        if name not in digests:
+            digests[name], size = digest_and_size(path)
+            files[digests[name]] = UploadFile(path, size)
 
     for file in submission.inputs.values():
         add(file, resolve_file(file, base))
     if not is_away:
-        return UploadBundle(replace(submission, files=names), files)
+        return UploadBundle(replace(submission, files=digests), files)
     fleet = submission.fleet
     if fleet is not None:
         from maxwell.config.parse import read_fleet
@@ -134,9 +135,9 @@ def pack(submission: Submission, *, is_away: bool, has_grant: bool = False) -> U
                 add(name, resolve_file(name, base))
             elif name and _KIND.match(name) is None:
                 add(name, resolve_module(name, base))
-    if is_batch and submission.directory:  # `files` has the directory's local path.
-        names |= submission.files
-    return UploadBundle(replace(submission, fleet=fleet, files=names, folder="/"), files)
+    if is_batch and submission.directory:  # Keep the directory's local path, for a retry.
+        digests |= submission.files
+    return UploadBundle(replace(submission, fleet=fleet, files=digests, folder="/"), files)
 
 
 def _with_absolute_files(work: Submission) -> Submission:
@@ -202,7 +203,6 @@ def _check(
 
 
 def digest_and_size(path: Path) -> tuple[str, int]:
-    """Returns the SHA-256 of a file, and its length."""
     try:
         with path.open("rb") as file:
             digest = hashlib.file_digest(file, "sha256").hexdigest()
