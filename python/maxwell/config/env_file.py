@@ -5,6 +5,8 @@ interpolation, and rejects or misreads Compose's forms. The tests compare the tw
 
 `read_env_file` is strict, and matches one `_STATEMENT`, such as `export A="b" # c`, at a time.
 `find_assignments` is lenient, so its `_ASSIGNMENT` also finds `# A=b`, `set A=b` and `$env:A=b`.
+A shell reads `export A=1 B=2` as two variables, and python-dotenv as one. `_further_exports` splits
+such a line as a shell would, so that `read_env_file` refuses it and `find_assignments` finds `B`.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ _SPACE: Final = r"[^\S\r\n]"
 _NAME: Final = rf"(?:export{_SPACE}++(?=[\w']))?'?(?P<name>[\w.\[\]-]++)'?{_SPACE}*+"
 _SEPARATOR: Final = rf"(?:=|:(?!\S)){_SPACE}*+"
 _QUOTED: Final = r"""'(?>\\.|[^'\\])*+'|"(?>\\.|[^"\\])*+\""""
-_UNQUOTED: Final = rf"(?>{_SPACE}*+(?!(?<=\s)#)\S++)*+"
+_UNQUOTED: Final = rf"(?>{_SPACE}*+(?!(?<=\s)#)\S++)*+"  # Up to a `#` that follows a space.
 _LINE_END: Final = rf"{_SPACE}*+(?:#[^\r\n]*+)?(?![^\r\n])"
 _IGNORED: Final = re.compile(r"(?>[\s\ufeff]++|#[^\n]*+)*+")
 _STATEMENT: Final = re.compile(
@@ -251,7 +253,7 @@ def _resolve(
     value = None if scope is None else scope.get(name)
     if operator:
         is_set = bool(value) if operator.startswith(":") else value is not None
-        if operator.endswith("+" if is_set else "-"):
+        if operator.endswith("+" if is_set else "-"):  # The text after the operator is the result.
             return _interpolate(tokens, scope, depth)
         _interpolate(tokens, None, depth)  # Skips the unused text up to the closing brace.
         if operator.endswith("?") and not is_set and scope is not None:

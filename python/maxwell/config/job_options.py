@@ -152,7 +152,6 @@ def _positive_energy(table: Table, key: str) -> int | None:
 
 
 def is_bare_zero(value: object) -> bool:
-    """Returns whether a value is 0 without a unit."""
     return value == "0" or (type(value) is int and value == 0)
 
 

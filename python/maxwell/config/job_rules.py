@@ -57,7 +57,6 @@ def is_enabled(process: Mapping[str, object], key: str) -> bool:
 
 
 def requests_vm(process: Mapping[str, object]) -> bool:
-    """Returns whether a process sets `vm`, or a key that implies it."""
     return is_enabled(process, "vm")
 
 
@@ -76,7 +75,10 @@ def conflicts(
 ) -> Iterator[Conflict]:
     """Yields the settings of a process that do not fit its workload or its other settings.
 
-    `options` are those that the user's interface offers; a message suggests no others.
+    An option yields at most one conflict: a wrong `workload`, or else an unmet `requires`, or else
+    a key that it `excludes`; see `JobOption`. Thus `user` without `vm` gives "requires --vm or
+    --image or --emulate". `options` are those that the user's interface offers; a message suggests
+    no others.
     """
     for option in options:
         key = option.key

@@ -94,7 +94,6 @@ def parse_node(
 
 
 def read_node(table: Table, cpus: int) -> NodeConfig:
-    """Parses `[node]` for a machine with `cpus` available CPUs."""
     table.exclusive("power", "budget", hint="set either a power cap or an energy budget")
     deterministic = table.boolean("deterministic", default=False)
     timed, slice_ns = _metering(table, deterministic=deterministic)

@@ -137,7 +137,6 @@ def parse_fleet(
 
     Args:
         data: the tables of a fleet file; see docs/reference/fleet-file.md.
-        base_dir: base directory for relative paths.
         source: origin shown in error messages; defaults to `fleet`.
         node_overrides: see `load_fleet`.
         cpus: number of CPUs available to workers; defaults to this process's CPU affinity.

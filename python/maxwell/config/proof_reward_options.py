@@ -47,7 +47,6 @@ class ProofOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def is_proof(resolver: str) -> bool:
-    """Returns whether the reward type `resolver` pays for verified model inferences."""
     return resolver == PROOF_RESOLVER
 
 
@@ -101,7 +100,6 @@ def parse_proof(options: Mapping[str, object], *, what: str) -> ProofOptions:
 
 
 def read_expiry_ns(options: Mapping[str, object], default_ns: int, what: str) -> int:
-    """Parses the `expires` option."""
     expires = options.get("expires")
     if expires is None:
         return default_ns
@@ -115,7 +113,6 @@ def read_expiry_ns(options: Mapping[str, object], default_ns: int, what: str) ->
 
 
 def text_option(options: Mapping[str, object], key: str, hint: str, what: str) -> str:
-    """Returns a required string option."""
     value = options.get(key)
     if not isinstance(value, str) or not value or "\0" in value:
         raise ConfigError(f"{what}: option {key!r} is missing", code="MX1012", hint=hint)
@@ -125,7 +122,6 @@ def text_option(options: Mapping[str, object], key: str, hint: str, what: str) -
 def integer_option(
     options: Mapping[str, object], key: str, default: int, maximum: int, what: str
 ) -> int:
-    """Returns an integer option from 1 to `maximum`."""
     value = options.get(key, default)
     if not isinstance(value, int) or isinstance(value, bool) or not 1 <= value <= maximum:
         raise invalid_option(what, key, value, f"use an integer from 1 to {maximum:,}")
@@ -138,7 +134,6 @@ def unknown_option(what: str, key: str, known: tuple[str, ...]) -> ConfigError:
 
 
 def invalid_option(what: str, key: str, value: object, hint: str | None) -> ConfigError:
-    """Builds the error for an option's invalid value."""
     return ConfigError(
         f"{what}: {key}: invalid value {str(value)[:64]!r}", code="MX1012", hint=hint
     )

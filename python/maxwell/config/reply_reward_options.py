@@ -1,4 +1,8 @@
-"""Parses the options of `proof` rewards that pay for a language model's replies to prompts."""
+"""Parses the options of `proof` rewards that pay for a language model's replies to prompts.
+
+Tiers T3 and T4 prove every reply. At T2, a job commits to its reply, and only a random share of
+replies is *audited*, or must be proved. The job risks a *stake* on each, so that cheating loses.
+"""
 
 from __future__ import annotations
 

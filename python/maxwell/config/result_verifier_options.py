@@ -25,7 +25,6 @@ type Stream = Literal["report", "stdout", "stderr"]
 """The source of a line: a `maxwell.report` call or one of the guest's output streams."""
 
 RESOLVERS: Final = ("prime", "regex", "python:module:function", *QUESTION_RESOLVERS, PROOF_RESOLVER)
-"""The resolver names that a reward can use."""
 LINE_BYTES_MAX: Final = 4_096
 """Maximum length of a result line; the same limit as for `maxwell.report`."""
 _NUMBER_LENGTH_MAX: Final = 64
@@ -227,7 +226,6 @@ def _flag_option(options: Mapping[str, object], key: str, *, what: str) -> bool:
 
 
 def _rate_option(options: Mapping[str, object], *, what: str) -> int | None:
-    """Parses the `base_rate` probability into units of 2^-32; returns None if it is unset."""
     value = options.get("base_rate")
     if value is None:
         return None

@@ -2,6 +2,8 @@
 
 In a shell script, a placeholder becomes a quoted reference to its variable. No quoting protects
 a value in the code of another interpreter, so only a value that needs none may go there.
+Such a place is *exposed*, and such a value *inert*. In `sh -c 'echo {x}'`, any value is safe. In
+`python -c 'print("{x}")'`, the value `a b` is inert, but `a"b` is refused.
 
 A `Place` is a placeholder in a script. Its `quoting` is the token that opened the construct around
 it, such as `<<'` for a quoted here-document. It has `code` if another interpreter parses it later.
@@ -53,7 +55,8 @@ def filled_command(tasks: TaskTemplate, words: Sequence[str], row: Sequence[str]
     values, scripts = tasks.values(row), script_positions(words)
     check_command_values(tuple(words), values)
     filled = tasks.fill(("" if n in scripts else word for n, word in enumerate(words)), row)
-    # A wrapper such as `env -i` or `docker run` drops variables, and a shell the non-ASCII ones.
+    # A wrapper such as `env -i` or `docker run` drops variables, and a shell drops those with
+    # non-ASCII names. In those cases, the script starts by assigning the values itself.
     is_wrapped = len(scripts) > 1 or not (words and is_shell(words[0]))
     for position in scripts:
         script = words[position]
@@ -127,7 +130,7 @@ def check_judge_values(script: str, values: Mapping[str, str]) -> None:
 @lru_cache(maxsize=8)
 def _exposed_in_judge(script: str) -> list[Place]:
     def is_meant_as_code(place: Place) -> bool:
-        """Accepts a value outside the code's strings. In a shell's code, it must start a line."""
+        """Takes a placeholder outside strings as code, but in a shell only at a line's start."""
         if place.code is None or place.code.quote or place.quoting in {"<<'", "$'"}:
             return False
         return not (place.code.is_shell and place.words[-1].rpartition("\n")[2])

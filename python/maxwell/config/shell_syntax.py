@@ -75,7 +75,7 @@ class Place(NamedTuple):
 
 
 def code_after(start: str, *, is_shell: bool = False) -> Code:
-    """Returns the place that follows the start of a piece of code.
+    """Returns the state of a piece of code after its first characters, `start`.
 
     >>> code_after('print("a, ').quote, code_after('print("a", ').quote
     ('"', '')
@@ -154,7 +154,7 @@ class _Scanner:
         is_literal = frame.quoting in {"'", "#", "<<'"}
         if piece == frame.closer and frame.quoting not in {"<<", "<<'"}:
             self.frames.pop()
-            self._position -= frame.quoting == "#"  # The line break also ends the command.
+            self._position -= frame.quoting == "#"  # Reread the line break, to end the command.
         elif piece == "\\" and not is_literal:
             frame.words[-1] += self._script[self._position : self._position + 1].strip("\n")
             self._position += 1
@@ -179,7 +179,7 @@ class _Scanner:
         elif (document := _HERE_DOCUMENT.match(self._script, start)) is not None:
             delimiter = re.sub(r"""['"\\]""", "", document[2])
             closer = ("\t*" if document[1] else "") + re.escape(delimiter) + r"(\n|\Z)"
-            quoting = "<<" if delimiter == document[2] else "<<'"
+            quoting = "<<" if delimiter == document[2] else "<<'"  # As in `<<E` and `<<'E'`.
             self._documents.append(_Frame(quoting, closer, [*filter(None, words[-_WORDS_MAX:])]))
             self._position = document.end()
         elif piece in {";", "&", "|", "\n"}:
@@ -192,6 +192,7 @@ class _Scanner:
             words.append("")
 
     def _start_documents(self, last_command: Sequence[str]) -> None:
+        """Opens the line's here-documents. In `cat <<E | python`, the last command runs one."""
         while self._documents:
             frame = self._documents.pop()
             frame.interpreter = stdin_interpreter(frame.words) or stdin_interpreter(last_command)

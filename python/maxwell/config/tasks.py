@@ -1,4 +1,9 @@
-"""The task list of a batch: one job for each row, whose values fill `{column}` placeholders."""
+"""The task list of a batch: one job for each row, whose values fill `{column}` placeholders.
+
+A batch keeps one `TaskTemplate`. To make a job, `for_attempt` sets the *provided* values, which are
+`{attempt}` and the name of `--escalate`. `apply` then fills the batch's command, image and `env`
+with a row, and adds each value as a variable, such as `MAXWELL_TASK_ID` for the column `id`.
+"""
 
 from __future__ import annotations
 
@@ -103,7 +108,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
     def row_ids(self, rows: Iterable[Sequence[str]]) -> list[str]:
         """Returns the ID of each row with its varied values; empty for a row without an ID.
 
-        A number in `other_id` follows its column's name, because alone it selects a position.
+        A numeric `other_id` gets a prefix, because a bare number selects a task by its position.
 
         >>> TaskTemplate(["task_id"], other_id="task_id").row_ids([["Set/0"], ["11"]])
         ['Set/0', 'task_id=11']
@@ -139,7 +144,6 @@ class TaskTemplate(msgspec.Struct, frozen=True):
         return replace(self, provided=provided) if self.provided else self
 
     def values(self, row: Sequence[str]) -> dict[str, str]:
-        """Returns the value of each placeholder."""
         return self.provided | dict(zip(self.columns, row, strict=True))
 
     def fill(self, texts: Iterable[str], row: Sequence[str]) -> list[str]:
@@ -196,7 +200,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
         """
         from maxwell.config.shell_quoting import filled_command
 
-        # A tenant's `env` is that of a host process.
+        # A remote grant holder's values must reach only its VM, and `env` goes to a host process.
         key, env = ("guest_env", config.guest_env) if config.is_tenant else ("env", config.env)
         return replace(
             config,
@@ -311,7 +315,7 @@ def row_problem(template: TaskTemplate, row: Sequence[str]) -> str:
     text = "".join(row)
     if "\0" in text:
         return "a value contains a NUL character"
-    if len(text) > VALUE_BYTES_MAX // 4:
+    if len(text) > VALUE_BYTES_MAX // 4:  # A character has at most four bytes.
         sizes = [len(value.encode(errors="replace")) for value in row]
         if max(sizes) > VALUE_BYTES_MAX or sum(sizes) > ROW_BYTES_MAX:
             limits = f"{VALUE_BYTES_MAX >> 10} KiB, or all of them {ROW_BYTES_MAX >> 10} KiB"

@@ -59,7 +59,6 @@ class Tables:
         """Returns the table `[key]`, or an empty table if it is absent.
 
         Args:
-            known: the allowed keys.
             overrides: command-line values. Setting `power` removes `budget`, and vice versa.
         """
         value: object = self._top.raw(key) if self._top.has(key) else {}

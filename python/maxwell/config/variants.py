@@ -1,8 +1,9 @@
 """The layout of a task list that `--vary` or `--repeat` has multiplied.
 
-Each original task becomes consecutive rows, one for each combination of values. The varied names
-follow the original columns, and then `repetition`, unless that is one of those. `--repeat N` is a
-last name, `repetition`, with the values 1 to N.
+Each original task becomes consecutive rows, one for each combination of values. Each varied name
+adds a column, and so does `repetition` unless the list has one. `--repeat N` is stored as a last
+varied name, `repetition`, with the values 1 to N. With `--vary model=a,b --repeat 2`, the task `q`
+becomes the rows `q,a,1`, `q,a,2`, `q,b,1` and `q,b,2`, which are two *variants* of two rows each.
 """
 
 from __future__ import annotations
@@ -142,7 +143,6 @@ def multiplied_rows(
 
 
 def check_vary(vary: Vary) -> None:
-    """Raises `ConfigError` (MX1006) for a reserved name, or missing or oversized values."""
     for name, values in vary.items():
         if name.lower() in ("id", ATTEMPT, REPETITION):
             hint = "choose another name; for repetitions, use --repeat N"
