@@ -74,7 +74,7 @@ class Source:
 
     @cached_property
     def _marked(self) -> dict[str, object]:
-        """The file's tables with each prefixed integer altered, so an equal value was decimal."""
+        """The file, parsed again with each `0o`, `0x` or `0b` integer changed; see `is_decimal`."""
         import tomllib
 
         from maxwell.config.toml_line_numbers import mark_prefixed_integers
@@ -82,7 +82,7 @@ class Source:
         return {} if self._text is None else tomllib.loads(mark_prefixed_integers(self._text))
 
     def is_decimal(self, table: str, index: int | None, key: str, value: object) -> bool:
-        """Returns whether the file writes an integer `value` without `0o`, `0x` or `0b`."""
+        """Returns whether an integer is written in decimal, and so is unchanged in `_marked`."""
         found = self._marked.get(table)
         if isinstance(found, list) and index is not None:
             found = cast("list[object]", found)[index]
@@ -111,7 +111,6 @@ class Table:
     Args:
         path: the table name, such as `process`; empty for the root table.
         index: position in an array of tables such as `[[process]]`.
-        known: the allowed keys.
         open_keys: whether unknown keys are allowed and returned by `rest`.
         overridden: keys set on the command line, for error messages.
         errors: the error collector; None raises on the first error.
@@ -213,11 +212,9 @@ class Table:
         return self._source.is_decimal(self._path, self._index, key, self.data[key])
 
     def rest(self) -> dict[str, object]:
-        """Returns the entries whose keys are not in the table's list of known keys."""
         return {key: value for key, value in self.data.items() if key not in self._known}
 
     def required(self, key: str, *, example: str) -> None:
-        """Reports an error if the key is missing."""
         if key not in self.data and not self.misspelt(key):
             self.report_error(
                 None, f"{key!r} is missing", code="MX1003", hint=f"add {key} = {example}"
@@ -234,7 +231,6 @@ class Table:
         return any(near_miss(other, (key,)) for other in others)
 
     def exclusive(self, key: str, other: str, *, hint: str) -> None:
-        """Reports an error if both keys are set."""
         if key in self.data and other in self.data:
             self.report_error(
                 key, f"{key!r} and {other!r} are mutually exclusive", code="MX1009", hint=hint
@@ -256,7 +252,6 @@ class Table:
         return text
 
     def text(self, key: str, *, default: str) -> str:
-        """Returns a string, rejecting NUL characters."""
         value = self.data.get(key, default)
         if not isinstance(value, str):
             self._wrong_type(key, value, expected="a string")
@@ -265,7 +260,6 @@ class Table:
         return value
 
     def choice(self, key: str, choices: Sequence[str], *, default: str) -> str:
-        """Returns a string that must be one of `choices`."""
         value = self.text(key, default=default)
         if value in choices:
             return value
@@ -281,7 +275,6 @@ class Table:
         return value
 
     def integer(self, key: str, *, default: int, minimum: int, maximum: int) -> int:
-        """Returns an integer within inclusive bounds."""
         value = self.data.get(key, default)
         if not isinstance(value, int) or isinstance(value, bool):
             self._wrong_type(key, value, expected="an integer")
@@ -321,31 +314,25 @@ class Table:
         return int(scaled)
 
     def energy_uj(self, key: str, *, default: int | None, minimum: int = 0) -> int | None:
-        """Returns an energy in microjoules, or the default."""
         return self._quantity(
             key, parse_energy_uj, _format_energy_ascii, default=default, minimum=minimum
         )
 
     def cost_microusd(self, key: str) -> int | None:
-        """Returns an amount of money in millionths of a dollar, or None."""
         return self._quantity(key, parse_cost_microusd, format_cost, default=None, minimum=0)
 
     def daily_cost_microusd(self, key: str) -> int | None:
-        """Returns an amount of money per day in millionths of a dollar, or None."""
         return self._quantity(key, parse_daily_cost_microusd, format_cost, default=None, minimum=0)
 
     def power_mw(self, key: str, *, default: int | None, minimum: int = 0) -> int | None:
-        """Returns a power in milliwatts, or the default."""
         return self._quantity(key, parse_power_mw, format_power, default=default, minimum=minimum)
 
     def duration_ns(self, key: str, *, default: int | None, minimum: int = 0) -> int | None:
-        """Returns a duration in nanoseconds, or the default."""
         return self._quantity(
             key, parse_duration_ns, format_duration, default=default, minimum=minimum
         )
 
     def memory_bytes(self, key: str, *, default: int, minimum: int, maximum: int) -> int:
-        """Returns a memory size within inclusive bounds."""
         value = self._quantity(key, parse_bytes, format_bytes, default=default, minimum=minimum)
         assert value is not None
         if value > maximum:
@@ -431,19 +418,13 @@ class Table:
             self._record_at(key, error)
             return default
         if value < minimum:
-            self.report_error(
-                key,
-                f"{key}: must be above zero: {short_repr(raw)}"
-                if minimum == 1
-                else f"{key}: too small: {short_repr(raw)}",
-                code="MX1006",
-                hint=f'use at least "{formatter(minimum)}"',
-            )
+            problem = "must be above zero" if minimum == 1 else "too small"
+            hint = f'use at least "{formatter(minimum)}"'
+            self.reject(key, f"{problem}: {short_repr(raw)}", hint=hint)
             return default
         return value
 
     def _check_length(self, key: str, count: int) -> bool:
-        """Returns whether a list is within the length limit, reporting an error if not."""
         if count > LIST_LENGTH_MAX:
             self.reject(
                 key, f"too many items: {count:,}", hint=f"use at most {LIST_LENGTH_MAX:,} items"
@@ -451,20 +432,15 @@ class Table:
         return count <= LIST_LENGTH_MAX
 
     def _check_string(self, key: str, text: str) -> None:
-        """Rejects a string that contains NUL, is too long or is not valid UTF-8."""
         if "\0" in text:
             self.reject(key, "contains a NUL character")
         if len(text) > TEXT_LENGTH_MAX:
             self.reject(key, f"longer than {TEXT_LENGTH_MAX:,} characters")
         elif key not in HOST_PATH_KEYS and not is_unicode(text):
             # A command-line argument in another encoding.
-            self.report_error(
-                key,
-                # Show the bytes in shell escape notation.
-                f"{key}: invalid UTF-8: {short_repr(text)}".replace("\\udc", "\\x"),
-                code="MX1006",
-                hint="convert the value to UTF-8; check the encoding of the terminal or file name",
-            )
+            shown = short_repr(text).replace("\\udc", "\\x")  # The bytes, as a shell escapes them.
+            hint = "convert the value to UTF-8; check the encoding of the terminal or file name"
+            self.reject(key, f"invalid UTF-8: {shown}", hint=hint)
 
     def _wrong_type(self, key: str, value: object, *, expected: str) -> None:
         self.reject(

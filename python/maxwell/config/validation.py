@@ -68,7 +68,6 @@ class FleetValidator:
         self._use = use
 
     def check_references(self) -> None:
-        """Checks that names are unique and that all references resolve."""
         self._check_unique_names()
         fleet = self._fleet
         accounts = {account.name for account in fleet.accounts}
@@ -85,7 +84,7 @@ class FleetValidator:
                 self._check_references_exist(
                     "reward", reward.name, "model", "model", [model], models
                 )
-        # Copies of a process share their lists, which may be long.
+        # Copies of a process share the same lists, which may be long, so check each only once.
         seen: set[tuple[str, int]] = set()
         for process in fleet.processes:
             name = process.name
@@ -221,10 +220,10 @@ class FleetValidator:
             ("models", [("model", model.name) for model in fleet.models]),
             ("processes", [("process", process.name) for process in fleet.processes]),
         ):
-            last = dict(reversed([(name, kind) for kind, name in names]))
+            first_kinds = dict(reversed([(name, kind) for kind, name in names]))
             for name, count in Counter(name for _, name in names).items():
                 if count > 1 and name not in self._unread:
-                    table = self._tables.get((last[name], name))
+                    table = self._tables.get((first_kinds[name], name))
                     location = self._where if table is None else table.location("name")
                     self._errors.add(
                         ConfigError(
