@@ -9,6 +9,10 @@ is refunded equally.
 
 One account then deviates, and the value that each account obtains is compared with an honest run
 with the same seed. The control is stride scheduling with free, self-declared urgency as tickets.
+
+`market` and `stride` each simulate one run. `economy` calls them in four stages: honest runs with
+equal and unequal incomes; each of `STRATEGIES`, and the split account, under both schedulers; runs
+in which raised bids keep their full weight; and a search of further urgency pairs (`SEARCHED`).
 """
 
 from __future__ import annotations
@@ -38,13 +42,13 @@ DEFAULT_URGENCY: Final = 0.5
 """Default urgency. A process that declares less counts as calm."""
 URGENCY_PERIOD_SLICES: Final = 50
 """Length in slices of a period of constant urgency. One period in five is urgent."""
-PARTS: Final = 16
+PARTS: Final = 16  # The number of bidders that a split account poses as.
 WEIGHT_MIN: Final = 1 / 8
-"""Minimum quality weight of a bid."""
+"""Minimum weight of a bid. The auction takes the weight as the bidder's *quality*."""
 
 SILENT: Final = "urgent or silent"
 type Strategy = tuple[float, float]
-"""The urgencies that an account declares when it is urgent and when it is calm."""
+"""The urgencies declared when urgent and when calm, so `urgency == CALM` serves as the index."""
 HONEST: Final[Strategy] = (1.0, CALM)
 STRATEGIES: Final[dict[str, Strategy]] = {
     "always urgent": (1.0, 1.0),
@@ -181,7 +185,7 @@ def economy(
 
 
 def urgency_schedule(seed: int, turns: int) -> list[list[float]]:
-    """Returns each account's random urgency for each period."""
+    """Returns the true urgencies, indexed by account and then by period."""
     draw = Random(f"urgency/{seed}")  # noqa: S311
     count = turns // URGENCY_PERIOD_SLICES + 1
     return [[1.0 if draw.random() < 0.2 else CALM for _ in range(count)] for _ in range(ACCOUNTS)]

@@ -3,6 +3,11 @@
 Accounting matches the market run: energy is guest CPU time times core power, and the same verifier
 checks results. Metering starts when all guests are ready. The energy that the parent process uses
 to read results, verify them and schedule guests is reported as `control_uj`.
+
+A fork server (`zygote`) forks one process for each guest, which stops itself with SIGSTOP once it
+is ready. The `Scheduler` then resumes the guests, while `_loop` reads their results from one pipe
+each. At the end, `_flush` signals every guest to write its last results and stop itself again, so
+that the CPU clocks stand still when they are read. Only then does `_kill` end the processes.
 """
 
 from __future__ import annotations
@@ -57,7 +62,6 @@ class BaselineRunner:
 
     Args:
         model: converts CPU time to energy.
-        sponsor: verifies results.
         metered: whether Wasmtime counts fuel.
         directory: directory containing the list of paid results.
     """
@@ -82,7 +86,7 @@ class BaselineRunner:
         self._directory = directory
         self._stack = ExitStack()
         self._workers: list[Worker] = []
-        self._joiners: dict[int, LineSplitter] = {}
+        self._joiners: dict[int, LineSplitter] = {}  # By PID: joins pipe reads into whole lines.
 
     def run(self, on_joules: Callable[[int], None]) -> Side:
         """Runs until the plan's energy target is reached or no guest can run.
@@ -107,8 +111,6 @@ class BaselineRunner:
             startup_ns = sum(worker.startup_ns for worker in self._workers)
         control_ns = time.process_time_ns() - control_start_ns + startup_ns
         return self._side(used_ns, wall_ns, control_ns)
-
-    # Startup.
 
     def _start(self) -> None:
         """Has a fork server (the zygote) start the guests. Each stops itself once it is ready."""
@@ -184,8 +186,6 @@ class BaselineRunner:
             raise self._failed("Wasmtime failed to start") from None
         return msgspec.json.decode(data, type=LaunchResponse).pids
 
-    # Main loop.
-
     def _loop(self, on_joules: Callable[[int], None]) -> None:
         lanes: list[list[Worker]] = [[] for _ in range(self._plan.cores)]
         for worker in self._workers:
@@ -260,8 +260,6 @@ class BaselineRunner:
             for line in self._joiners[worker.pid].feed(data):
                 self._sponsor.judge(worker.spec.name, line)
         return found
-
-    # Shutdown.
 
     def _kill(self) -> None:
         """Kills the fork server (zygote) and the workloads in its process group, then reaps it."""

@@ -68,7 +68,6 @@ class Quota(Scheduler):
         )
 
     def start(self, lanes: Sequence[Sequence[Worker]]) -> None:
-        """Applies the quotas and resumes all processes."""
         self._lanes = [list(lane) for lane in lanes]
         for lane in self._lanes:
             for worker in lane:
@@ -113,11 +112,9 @@ class Stride(Scheduler):
         self._queues: list[StrideQueue] = []
 
     def start(self, lanes: Sequence[Sequence[Worker]]) -> None:
-        """Resumes the first process on each core."""
         self._queues = [StrideQueue(lane) for lane in lanes if lane]
 
     def tick(self, now_ns: int) -> bool:
-        """Switches each core to the process that has used the least CPU time."""
         del now_ns
         for queue in self._queues:
             queue.reschedule()
@@ -138,7 +135,6 @@ class StrideQueue:
         return min(self._workers, key=lambda worker: worker.cpu_ns())
 
     def reschedule(self) -> None:
-        """Ends the quantum and switches to the process with the least CPU time."""
         following = self._lowest_pass()
         if following is self._running:
             return
@@ -158,7 +154,6 @@ class Allowance(Scheduler):
         )
 
     def start(self, lanes: Sequence[Sequence[Worker]]) -> None:
-        """Resumes all processes."""
         self._running = [worker for lane in lanes for worker in lane]
         super().start(lanes)
 

@@ -68,7 +68,6 @@ class BaselineEngine:
         self._modules: dict[str, wasmtime.Module] = {}
 
     def compile(self, path: str) -> None:
-        """Compiles and caches a module."""
         import wasmtime
 
         if path not in self._modules:
@@ -134,8 +133,6 @@ def _define_maxwell(linker: wasmtime.Linker) -> None:
 
 
 def _constant(value: int) -> Callable[..., int]:
-    """Returns a host function that always returns `value`."""
-
     def call(*_: object) -> int:
         return value
 

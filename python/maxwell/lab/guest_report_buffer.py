@@ -5,8 +5,9 @@ with under 1 µs in Maxwell. That overhead would be unfair to the baselines. Ins
 implemented in WebAssembly and copies each line into a 4,096-slot ring, the size of Maxwell's queue.
 A thread drains it ten times per second, as a Maxwell worker process does each epoch.
 
-Imports must exist before the guest's memory does, so the import calls through a table that is
-filled in after instantiation.
+`_RING` needs the guest's memory, which exists only once the guest is instantiated with all its
+imports. The guest therefore imports `_TRAMPOLINE`, which calls through a table. `ReportRing.bind`
+later instantiates `_RING` and puts its `report` in that table.
 """
 
 from __future__ import annotations

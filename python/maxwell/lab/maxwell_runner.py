@@ -54,7 +54,6 @@ def run_market(
     Args:
         side: `market`, or `equal-bids`, where all guests bid the cost of the energy and cannot go
             bankrupt.
-        sponsor: verifies results.
         directory: directory containing the list of paid results.
         pays_credits: reward per result.
         on_joules: called ten times per second with the µJ consumed so far.
@@ -175,5 +174,4 @@ def _side(
 
 
 def _outcome(record: ProcessRecord) -> str:
-    """Returns a guest's outcome, or `survived` if it was still running at the deadline."""
     return "survived" if record.outcome == "deadline" else record.outcome

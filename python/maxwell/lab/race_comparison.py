@@ -1,8 +1,13 @@
 """Compares the energy that `maxwell race` and its peers need to find a good configuration.
 
-Each configuration runs once, and every strategy replays those curves. The "one process" row imports
-NumPy only once, and the "8 J start-up" rows use scikit-learn's start-up cost and memory. "Live"
-rows count the trials' CPU time and rent, and "own CPU" adds every other process.
+A *configuration* is a training program of `race_tasks` with random hyperparameters. Each runs once,
+to record its *curve*: the energy and loss of every step. A *draw*, or *order*, is a shuffled sample
+of one task's recordings. Every strategy replays every draw until it reaches the target loss, and
+its row shows the geometric mean of the joules. `_live` runs a few draws again with real processes.
+
+The "one process" row imports NumPy only once, and the "8 J start-up" rows use scikit-learn's
+start-up cost and memory. "Live" rows count the trials' CPU time and rent, and "own CPU" adds every
+other process.
 """
 
 from __future__ import annotations
@@ -94,7 +99,6 @@ def compare(
     """
     if importlib.util.find_spec("optuna") is None:
         raise LabError("this experiment requires Optuna", hint=f"run `{extra_command('lab')}`")
-    # A draw, or order, is a random sample of a task's recordings, which one search goes through.
     draws: dict[str, list[list[Recording]]] = {task: [] for task in TASKS}
     count = max(TARGET_RANK, round(DRAWN_SHARE * configurations))
     with pinned_workers() as workers:
@@ -194,6 +198,7 @@ def _row(name: str, joules: dict[str, list[float]]) -> Row:
 
 
 def _verdict(joules: dict[str, dict[str, list[float]]], peer: str, target: int) -> str:
+    """Says for which tasks `peer` needs less than `target` times the energy of Maxwell's race."""
     ratios = [geometric_mean(joules[peer][t]) / geometric_mean(joules[MAXWELL][t]) for t in TASKS]
     missed = [task for task, ratio in zip(TASKS, ratios, strict=True) if ratio < target]
     listed = ", ".join(f"{ratio:.2f}" for ratio in ratios)

@@ -1,7 +1,8 @@
 """Replays recorded learning curves under Maxwell's race policy and under its peers.
 
 Every trial is one process: it pays for each start-up, and rent while it exists. Rent follows the
-wall clock of a single core.
+wall clock of a single core, so every resident trial pays rent while any one of them runs. Each
+strategy is a function that chooses the steps of a `Search`, whose `used_uj` is then the result.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ class Search:
         self.is_reached = False
         self.target = target
         self._is_one_process = is_one_process
-        self._rent_per_s: dict[int, int] = {}  # Has the *resident* trials, whose processes exist.
+        self._rent_per_s: dict[int, int] = {}  # By *resident* trial: one whose process exists.
 
     def step(self, trial: int) -> tuple[int, float]:
         """Runs a trial until its next value; returns the CPU energy of the step and the value."""

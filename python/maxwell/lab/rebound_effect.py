@@ -66,7 +66,7 @@ def jevons(
         on_run("node, cap", 1)
     before, after = node(1), node(2)
     rows = [Row("node, cap", (after.joules / before.joules, after.work / before.work))]
-    worst = abs(after.joules / before.joules - 1)
+    worst = abs(after.joules / before.joules - 1)  # The largest change of energy under a cap.
     for is_capped in (True, False):
         for elasticity in ELASTICITIES:
             name = f"{'cap' if is_capped else 'no cap'}, elasticity {elasticity:g}"
@@ -86,7 +86,7 @@ def jevons(
             rows.append(Row(name, (fmean(joules), fmean(work))))
             if is_capped:
                 worst = max(worst, *(abs(ratio - 1) for ratio in joules))
-    free = rows[1 + len(ELASTICITIES) :]
+    free = rows[1 + len(ELASTICITIES) :]  # The rows without a cap.
     return Finding(
         experiment="jevons",
         columns=(
@@ -144,14 +144,13 @@ def node(efficiency: int) -> Usage:
 def simulate_demand(
     seed: int, elasticity: float, efficiency: int, *, epochs: int, is_capped: bool
 ) -> Usage:
-    """Simulates task arrivals and scheduling at one efficiency."""
     # Separate random streams ensure that both efficiencies see the same tasks.
     values, clocks = Random(f"values/{seed}"), Random(f"clocks/{seed}")  # noqa: S311
     # At first, only the share `VALUE_MIN**elasticity` of each epoch's arrivals is worth running.
     arrivals = DEMAND * CAP / WORK / VALUE_MIN**elasticity
     auction = Auction(draw=lambda _account, _wins: clocks.expovariate(1.0))
     waiting: dict[int, tuple[int, int]] = {}
-    """Each waiting task's remaining joules and timeout epoch."""
+    """By task number: the joules that it still needs, and the epoch in which it leaves unserved."""
     need = WORK // efficiency
     number, owed, joules, done = 0, 0.0, 0, 0  # `owed` carries a fraction of an arrival forward.
     for epoch in range(epochs):

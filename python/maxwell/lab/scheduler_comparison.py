@@ -234,7 +234,6 @@ def require_engine() -> None:
 
 
 def _engines() -> dict[str, str]:
-    """Returns the Wasm engine versions used by the market and the baselines."""
     from importlib.metadata import version
 
     from maxwell._native import ENGINE_VERSION

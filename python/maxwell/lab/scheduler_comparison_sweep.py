@@ -80,7 +80,6 @@ class Sweep(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def to_json(self) -> dict[str, JsonValue]:
-        """Returns the summary and all individual runs as JSON data."""
         encoded = to_json({"schema": SCHEMA, "rows": msgspec.to_builtins(self.rows)})
         assert isinstance(encoded, dict)
         return {**encoded, "runs": [run.to_json() for run in self.runs]}

@@ -2,6 +2,10 @@
 
 One `maxwell.lab.heat.thermal_model` server is stepped in real time. A process is only an ID and a
 power draw; migrating it sends the ID in a signed packet, which the target acknowledges.
+
+`LiveNode` joins three parts: the simulated hardware (`plant`, whose arrays have only index 0), the
+production controller (`node`) and its socket (`udp`). Each tick steps the plant and shows its
+sensors to the controller, every 100 ms. Its decisions come back through `udp` to `_decide`.
 """
 
 from __future__ import annotations
@@ -126,7 +130,7 @@ class LiveNode:
         self._create_workload(rng)
 
     def _create_workload(self, rng: random.Random) -> None:
-        """Creates processes of about 22 W each up to the configured load."""
+        """Creates processes of about 22 W each up to the configured load, with scrambled IDs."""
         number = self.node.node & 0xFFFFFFFF
         left = self.config.load_w
         while left >= 5:
@@ -136,8 +140,6 @@ class LiveNode:
             left -= watts
         self.plant.load_w[0] = self.node.host.load_w()
         self.plant.settle()
-
-    # --- running ----------------------------------------------------------------------------
 
     async def run(self, duration_s: float | None = None) -> None:
         """Runs the node for `duration_s`, or indefinitely if None.
@@ -172,7 +174,6 @@ class LiveNode:
             await asyncio.sleep(max(0.0, (due_ms - self.udp.now_ms()) / 1_000))
 
     def _tick(self, tick: int) -> None:
-        """Advances the thermal model and controller by one 100 ms tick."""
         plant, node, now = self.plant, self.node, self.udp.now_ms()
         failure_s = self.config.fan_dies_after_s
         if failure_s is not None and now >= failure_s * 1_000 and not plant.fan_dead[0]:
@@ -198,8 +199,6 @@ class LiveNode:
     def _log(self, what: str) -> None:
         self.events.append(f"{self.udp.now_ms()} {what}")
         del self.events[:-200]
-
-    # --- decisions --------------------------------------------------------------------------
 
     def _decide(self, decision: Decision) -> None:
         if isinstance(decision, Move):
@@ -228,8 +227,6 @@ class LiveNode:
         self.node.host.add(now, Hosted(deal.process, deal.watts, deal.ln_price_milli / 1_000, now))
         self._log(f"took {deal.process} {deal.watts}")
         return True
-
-    # Status reporting.
 
     def status(self, now_ms: int) -> dict[str, object]:
         """Returns this node's metrics and counters, plus each peer's latest report with its age."""

@@ -1,5 +1,9 @@
 """Physical model of server temperatures, vectorised over nodes.
 
+A simulator sets `load_w`, `cap_w`, `asleep` and `fan_dead` of a `Plant`, calls `step`, and shows
+the result of `read` to its controllers. Heat flows from the die to the heat sink to the inlet air.
+Below, T is a temperature, P the power, C a heat capacity and R a thermal resistance.
+
 1. Two-node RC. C_die dT/dt = P − (T_die − T_sink)/R_die; C_sink dT/dt = (T_die − T_sink)/R_die −
    (T_sink − T_in)/R_sink. Heat sink and die lumps as in standard compact server models (Erden,
    Khalifa, Schmidt 2014; Pardey et al., ASHRAE 2015); a heat sink's time constant is 30 to 90 s,
@@ -204,5 +208,4 @@ class Plant:
         return np.where(self.load_w > 1e-9, np.minimum(self.dynamic_w / safe, 1.0), 1.0)
 
     def cooling_w(self) -> float:
-        """Returns the cooling power needed to remove the row's heat."""
         return float(self.power_w.sum()) / cooling_cop(float(self.supply_c.mean()))

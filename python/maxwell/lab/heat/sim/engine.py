@@ -3,6 +3,15 @@
 A run is determined by (nodes, scenario, seed, policy). Events are ordered by virtual time, then by
 creation, and each node and the thermal model have separate random generators. The trace has one
 line per event, and its hash is part of the result.
+
+Time advances in ticks of 100 ms. `_tick` injects the faults that are due, reads the plant's
+sensors, updates the throttles, gives a reading to a fifth of the controllers, runs the tick's
+queued events and steps the plant. A controller does no I/O: it leaves packets, timers and decisions
+in its `out`, which `_drain` turns into new events and into changes of the plant's load.
+
+A process is `running`, `frozen` or `moving`, and adds load only while it runs. A moving process
+belongs to its source until its `ARRIVAL`, and is frozen there if the move bounces. The nodes in
+`liars` send false reports. Faults begin at the scenario's `settle_s`.
 """
 
 from __future__ import annotations
@@ -70,6 +79,7 @@ class Simulation:
         scenario, count = config.scenario, config.nodes
         self.now_ms = 0
         self._order = 0
+        # A heap of (due time, `_order` at creation, kind, node index, payload).
         self._events: list[tuple[int, int, int, int, object]] = []
         seed = f"maxwell-heat/{config.seed}"
         self.rng = Random(f"{seed}/world")  # noqa: S311
@@ -103,8 +113,6 @@ class Simulation:
         self._square_high = False
         self._place()
         self.plant.settle()
-
-    # --- building ---------------------------------------------------------------------------
 
     def _choose_liars(self) -> frozenset[int]:
         ratio = self.config.scenario.liars
@@ -156,8 +164,6 @@ class Simulation:
             process.since_ms = -60_000
             self._run_on(process, node)
 
-    # --- bookkeeping of processes -----------------------------------------------------------
-
     def _run_on(self, process: Hosted, node: int) -> None:
         self.plant.load_w[node] += process.watts
         self.value_w[node] += self.workload.value_rate(process.process)
@@ -186,15 +192,12 @@ class Simulation:
             "node loads do not match their processes"
         )
 
-    # --- events -----------------------------------------------------------------------------
-
     def push(self, at_ms: int, kind: int, node: int, payload: object) -> None:
         """Queues a `PACKET` or `TIMER` for a node, or the `ARRIVAL` of a move that it started."""
         self._order += 1
         heappush(self._events, (at_ms, self._order, kind, node, payload))
 
     def log(self, node: int, what: str) -> None:
-        """Adds a line to the trace."""
         line = f"{self.now_ms} {node} {what}\n"
         self._digest.update(line.encode())
         if self.config.keep_trace:
@@ -202,7 +205,6 @@ class Simulation:
 
     @property
     def trace_sha256(self) -> str:
-        """Hash of the trace so far."""
         return self._digest.hexdigest()
 
     def _drain(self, i: int) -> None:
@@ -306,10 +308,7 @@ class Simulation:
                 self._arrive(i, payload)  # type: ignore[arg-type]
             self._drain(i)
 
-    # --- time -------------------------------------------------------------------------------
-
     def run(self) -> Simulation:
-        """Runs the scenario to its end."""
         # Reference counting frees everything here, so cycle collection only wastes time.
         collecting = gc.isenabled()
         gc.disable()
@@ -375,7 +374,6 @@ class Simulation:
                     node.host.delivered(now_ms, process.process, float(ratio[i]))
 
     def _inject_events(self, now_ms: int) -> None:
-        """Injects the scenario's faults and load changes that are due."""
         scenario = self.config.scenario
         fault_ms = scenario.settle_s * 1_000
         if now_ms == fault_ms:
@@ -388,6 +386,7 @@ class Simulation:
             self._toggle()
 
     def _fault(self) -> None:
+        """Kills fans or relays, raises some nodes' load (`surge`) or caps a rack (`derate`)."""
         scenario, plant, count = self.config.scenario, self.plant, self.config.nodes
         by_load = sorted(range(count), key=lambda i: (-plant.load_w[i], i))
         by_load = [i for i in by_load if i not in self.liars]
@@ -440,7 +439,7 @@ class Simulation:
             self._square = list(range(1, len(self.workload.processes) + 1, 5))
             ratio = 1.6
         else:
-            ratio = 0.25 if self._square_high else 4.0
+            ratio = 0.25 if self._square_high else 4.0  # From 160 % to 40 %, or back.
         self._square_high = ratio > 1
         for number in self._square:
             process = self.workload.processes[number - 1]

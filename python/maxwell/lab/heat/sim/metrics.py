@@ -107,7 +107,15 @@ class HeatReport(msgspec.Struct, kw_only=True):
 
 
 class Metrics:
-    """Accumulates metrics during a simulation."""
+    """Accumulates metrics during a simulation. Throughout, `i` is the index of a node.
+
+    Warm-up lasts until `_settled_ms`. The loads are then sampled to measure their stability, until
+    `_fault_ms` or, in the scenario `steady`, to the end. From the fault on, `tick` totals the work
+    and value delivered, and times how fast the failing nodes shed their load.
+
+    `Simulation` calls `tick` every 100 ms, and the other callbacks as their events happen. After
+    the last tick it calls `finish` and then `measure_alarm_spread`. `report` must come last.
+    """
 
     def __init__(self, sim: Simulation) -> None:
         self._sim = sim
@@ -138,7 +146,7 @@ class Metrics:
         self._ages: list[float] = []
         self._in_degrees: list[int] = []
         self._view_max = 0
-        self._spatial = 0.0
+        self._spatial = 0.0  # Becomes `spatial_sd_k`.
         self._steady_bytes = 0
         self._shift = 0.0  # Becomes `honest_price_shift_max`.
         self._lies: dict[int, float] = {}  # By honest node: the moving average of `_lie_effect`.
@@ -149,10 +157,7 @@ class Metrics:
         self.moves_shown: list[tuple[float, int, int, bool]] = []
         """Migrations as (time in seconds, source, target, forced)."""
 
-    # Simulation callbacks.
-
     def move(self, source: int, target: int, *, forced: bool) -> None:
-        """Records the start of a migration."""
         if forced:
             self.forced += 1
         elif self._sim.now_ms >= self._settled_ms:
@@ -160,7 +165,6 @@ class Metrics:
         self.moves_shown.append((self._sim.now_ms / 1_000, source, target, forced))
 
     def frozen(self, why: str) -> None:
-        """Counts a frozen process by reason."""
         self._frozen[why] += 1
 
     @property
@@ -185,7 +189,7 @@ class Metrics:
             self._first_ms = now
 
     def on_distress_packet(self, i: int, node: HeatNode) -> None:
-        """Records that node `i` received a distress packet."""
+        """Notes when the first distress message has reached `ABSORBERS` peers, or all that live."""
         if self._first is None or self._informed16_ms is not None:
             return
         if node.rumours.has_seen(*self._first):
@@ -195,7 +199,6 @@ class Metrics:
                 self._informed16_ms = self._sim.now_ms
 
     def tick(self, now_ms: int, dt_s: float) -> None:
-        """Updates the metrics after a 100 ms tick."""
         sim, plant = self._sim, self._sim.plant
         t = plant.t_die_c
         np.maximum(self._peak, t, out=self._peak)
@@ -259,7 +262,8 @@ class Metrics:
     def _watch_lies(self, now_ms: int) -> None:
         """Tracks the largest price distortion that false reports cause on any honest node.
 
-        The distortion comes from the time-averaged error in the node's mean of peer temperatures.
+        A node sets its price against a moving average of its peers' temperatures, so the error of
+        `_lie_effect` is averaged too. The average restarts while the node knows too few peers.
         """
         sim = self._sim
         for i, node in enumerate(sim.nodes):
@@ -297,8 +301,6 @@ class Metrics:
             true.append(h)
         a, b = trimmed_mean(reported, settings.trim), trimmed_mean(true, settings.trim)
         return 0.0 if a is None or b is None else a - b
-
-    # Reporting.
 
     def finish(self) -> None:
         """Records the total bytes sent, before `measure_alarm_spread` adds its own traffic."""

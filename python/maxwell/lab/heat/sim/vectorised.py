@@ -76,6 +76,10 @@ class VectorModel:
     the plant. A node goes from `OK` to `DISTRESS` in `_update_states`, and to `ASLEEP` once
     `_evacuate` has emptied it. It never wakes. A process that is not `running` is `cold`, or has
     a `target`, which it reaches in the next control step.
+
+    A process moves for one of three reasons: it finds a cheaper node (`_market`), its node is in
+    distress (`_evacuate`), or it is frozen and looks for a place (`_rebid`). Only a move against
+    an offer has its watts `reserved` in advance. Any other move must pass `_admit` at its target.
     """
 
     def __init__(self, config: SimConfig) -> None:
@@ -149,10 +153,8 @@ class VectorModel:
         sums = np.bincount(self.home[on], self.watts[on], minlength=self.config.nodes)
         return sums.astype(np.float64)
 
-    # --- control ----------------------------------------------------------------------------
-
     def control(self) -> None:
-        """Advances every node's controller by 500 ms."""
+        """Filters the sensors, sets and publishes prices, and then moves processes, for 500 ms."""
         s, plant = self.config.settings, self.plant
         die, power, inlet = plant.read()
         self.power_f = low_pass(self.power_f, power, DT, POWER_FILTER_S)
@@ -204,7 +206,7 @@ class VectorModel:
         s = self.config.settings
         ok = self.state == OK
         fan = self.fault_s >= s.fault_confirm_s
-        eta = (s.trip_c - self.t_f) / np.maximum(self.slope, 1e-3)
+        eta = (s.trip_c - self.t_f) / np.maximum(self.slope, 1e-3)  # Seconds to the trip point.
         rising = is_warming(s, self.t_f, self.slope) & (eta < s.distress_horizon_s)
         for i in np.flatnonzero(ok & (is_hot(s, self.t_f) | fan | rising)):
             self.state[i] = DISTRESS
@@ -322,7 +324,7 @@ class VectorModel:
         gained = gain[side, columns]
         # Each node's process with the largest saving moves, with a chance that rises with its gain.
         order = np.lexsort((gained * self.watts[own], at))
-        best = order[np.flatnonzero(np.diff(at[order], append=-1))]
+        best = order[np.flatnonzero(np.diff(at[order], append=-1))]  # The last of each node's run.
         go = best[self.rng.random(len(best)) < gained[best] / s.softness_ln]
         for p, j in zip(own[go], pick[side[go], at[go]], strict=True):
             if self._admit(int(p), int(j)):
@@ -438,16 +440,16 @@ def run_vector(config: SimConfig) -> HeatReport:
     n = config.nodes
     settle = scenario.settle_s
     peak = np.full(n, -np.inf)
-    above = 0.0
+    above = 0.0  # Node-seconds above the trip point.
     failing = np.zeros(0, dtype=np.int64)
-    load_at = np.zeros(0)
-    shed = np.zeros(0)
+    load_at = np.zeros(0)  # Each failing node's load at the fault.
+    shed = np.zeros(0)  # The seconds that each took to shed 90 % of that load, or infinity.
     loads: list[NDArray[np.float64]] = []
     value = value_all = work = work_all = overhead = spatial = 0.0
-    rate = np.exp(model.ln_value) * model.watts
+    rate = np.exp(model.ln_value) * model.watts  # The value that each process makes per second.
     for tick in range(int(scenario.duration_s / TICK_S)):
         model.now_s = now = tick * TICK_S
-        if tick == int(settle / TICK_S):
+        if tick == int(settle / TICK_S):  # The fault: the most loaded nodes lose their fans.
             spatial = float(plant.t_die_c.std())
             peak[:] = -np.inf
             if scenario.fails:
