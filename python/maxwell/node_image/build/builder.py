@@ -78,14 +78,14 @@ def build_node_image(
         elif image is not None and existing == "refuse":
             raise _exists_error(output, has_state=STATE_LABEL in read_partitions(image))
         else:
-            disk.plan_sizes(_FREE_BYTES_MIN, size_bytes)
+            disk.plan_sizes(_FREE_BYTES_MIN, size_bytes)  # Rejects a small size before the build.
         with _built_root(path.parent, contents, progress) as (files, staging):
             progress(f"writing {output}")
             if existing == "update" and image is not None:
                 disk.update_image(
                     path, image, files, staging, size_bytes=size_bytes, config=config_files
                 )
-            elif existing == "refuse" and path.exists():
+            elif existing == "refuse" and path.exists():  # It appeared during the build.
                 raise _exists_error(output, has_state=False)
             else:
                 disk.write_image(path, files, staging, size_bytes=size_bytes, config=config_files)

@@ -117,7 +117,7 @@ def copy_file(source: Path, target: int, target_start: int = 0) -> None:
 
 @contextmanager
 def output_errors(path: Path) -> Generator[None]:
-    """Raises MX2210 instead of an `OSError`."""
+    """Converts an `OSError` in the block to MX2210."""
     try:
         yield
     except OSError as error:

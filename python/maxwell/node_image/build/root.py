@@ -1,4 +1,8 @@
-"""Assembles the root file system and the files of the boot partition."""
+"""Assembles the root file system and the files of the boot partition.
+
+The Debian packages and the Python dependencies come from cached directories, which `_link_tree`
+merges with hard links. A file in the tree must therefore be replaced, and never modified in place.
+"""
 
 from __future__ import annotations
 
@@ -93,7 +97,6 @@ def build_root(
     refresh: bool,
     progress: Progress,
 ) -> RootFiles:
-    """Builds the root file system and its boot files in `staging`."""
     base = package_tree(packages, progress, refresh=refresh)
     kernel = kernel_files(base, progress)
     environment = dependency_environment(base, requirements, progress)

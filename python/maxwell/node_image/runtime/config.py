@@ -1,4 +1,9 @@
-"""Parses and validates `maxwell.toml`, the node image's configuration file."""
+"""Parses and validates `maxwell.toml`, the node image's configuration file.
+
+A `_read_` function reports an invalid value to its table and carries on, so that `_parse` can raise
+all errors together. An absent `power` or `join` differs from `"unlimited"` or `"none"`: `last_boot`
+refuses a file that only omits the cap or cluster that the previous boot had.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +55,7 @@ KEYS: Final = {
     "cluster": ("join", *CREDENTIAL_VARIABLES),
 }
 _ALSO_VARIABLES: Final = {"heat", "listen", "ssh_keys", "console", *NETWORK_KEYS}
-"""Keys that released files could use as variables in `[env]`, where they cause only a warning."""
+"""Settings whose names earlier releases accepted in `[env]`, where they cause only a warning."""
 _RESERVED_VARIABLES: Final = {JOIN_VARIABLE, "MAXWELL_DATA_DIR", *CREDENTIAL_VARIABLES.values()}
 """Variables that determine the node's identity or that `[cluster]` sets."""
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")

@@ -26,12 +26,10 @@ class Layout(NamedTuple):
 
     @property
     def config(self) -> Path:
-        """The operator's configuration file."""
         return self.root / "boot" / CONFIG_FILE
 
     @property
     def state_partition(self) -> Path:
-        """The mount point of the state partition."""
         return self.root / "var"
 
     @property
@@ -66,17 +64,14 @@ class Layout(NamedTuple):
 
     @property
     def settings(self) -> Path:
-        """The `Settings` of this boot."""
         return self.setup_directory / "settings.json"
 
     @property
     def host_status(self) -> Path:
-        """The `HostStatus` of this boot."""
         return self.setup_directory / "host.json"
 
     @property
     def setup_failure(self) -> Path:
-        """The `Failure` that stopped boot setup."""
         return self.setup_directory / "failure.json"
 
     @property

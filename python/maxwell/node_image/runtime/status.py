@@ -72,10 +72,11 @@ class StatusPoller:
         self._client = SyncNode(Address(socket=str(layout.state / SOCKET_FILE)))
         self._was_ready = False
         self._resolved_failure_ns: int | None = None
-        """The modification time of the failure record from before the daemon last responded."""
+        """The modification time of a failure record to ignore, as the daemon has answered since."""
         self._unjoined_polls = 0
 
     def poll(self) -> Status:
+        """A daemon that does not answer is `starting`, or `not responding` if it once has."""
         layout = self._layout
         settings = read_record(layout.settings, Settings)
         node = None if settings is None else self._ask_node()
