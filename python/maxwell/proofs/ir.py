@@ -33,7 +33,6 @@ class Weights:
     axis: int = 0
 
     def real(self) -> NDArray[np.float64]:
-        """Returns the dequantised values."""
         values = self.values.astype(np.float64)
         if self.scale is None:
             return values
@@ -60,7 +59,7 @@ class Weights:
 class DensePart:
     """Multiplication by a `[K, N]` matrix."""
 
-    row_axes: int
+    row_axes: int  # The leading axes of the input that index rows. The rest flatten to K.
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,15 +155,12 @@ class Flow:
         return grid
 
     def known_grid(self, tensor: int) -> Grid | None:
-        """Returns a tensor's quantisation parameters, or None if they are not yet assigned."""
         return self.input_grid if tensor == 0 else self.steps[tensor - 1].grid
 
     def add(self, step: Step) -> TensorRef:
-        """Appends a step and returns its output."""
         self.steps.append(step)
         return TensorRef(len(self.steps), step.shape)
 
 
 def node_error(where: str, what: str, hint: str | None = None, code: str = "MX1702") -> ProofError:
-    """Builds the error for an unsupported or invalid ONNX node."""
     return ProofError(f"{where}: {what}", code=code, hint=hint)

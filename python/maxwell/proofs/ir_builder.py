@@ -1,9 +1,14 @@
 """Converts an ONNX graph to the `Flow` intermediate representation.
 
 This module has the logic shared by the handlers in `onnx_operators` and `onnx_quantised_operators`:
-resolving inputs, adding linear steps and fusing elementwise functions into the preceding step. A
-`TensorRef` is `stored` while it holds quantised integers, and `sole` if no other node reads it,
-which fusing requires.
+resolving inputs, adding linear steps and fusing elementwise functions into the preceding step. For
+example, Conv, Relu and QuantizeLinear become one `Step` with two functions. Tensor 0 is the model's
+input, and step i makes tensor i + 1. A handler reads its inputs with `ref` or `constant`, adds or
+extends a step, and names the result with `bind`.
+
+A `TensorRef` is `stored` while it holds quantised integers, and `sole` if no other node reads it,
+which fusing requires. A reshape adds no step and changes only the `shape` of the reference, so the
+*base shape*, in which the tensor was computed, can differ from the shape that ONNX sees.
 """
 
 from __future__ import annotations
@@ -128,8 +133,6 @@ class Builder:
             return "export the model with a float32 input"
         return "insert a DequantizeLinear before this node"
 
-    # --- names -------------------------------------------------------------------------------
-
     def ref(self, node: Node, index: int, *, stored: bool | None = False) -> TensorRef:
         """Returns input `index` of an ONNX node, which must be a computed tensor, not a constant.
 
@@ -196,13 +199,10 @@ class Builder:
         self.constants[node.outputs[0]] = Weights(widen(values))
 
     def bind(self, node: Node, ref: TensorRef) -> None:
-        """Binds the node's output name to a tensor."""
         extra = [name for name in node.outputs[1:] if name]
         if extra:
             raise node_error(node.label, f"unsupported second output {extra[0]!r}")
         self.refs[node.outputs[0]] = ref
-
-    # --- steps -------------------------------------------------------------------------------
 
     def append_elementwise(self, node: Node, ref: TensorRef, *fns: ElementwiseFn) -> None:
         """Appends elementwise functions to the step that produces `ref`, or adds a new step."""
@@ -306,14 +306,12 @@ type Handler = Callable[[Builder, "Node"], None]
 
 
 def reshape_hint(ref: TensorRef) -> str:
-    """Returns advice for a node that cannot read the reshaped tensor `ref`."""
     if ref.tensor == 0:
         return f"export the model with input shape [N, {', '.join(map(str, ref.shape))}]"
     return "use Reshape only to flatten a tensor to [N, K] before a Gemm or MatMul"
 
 
 def widen(values: NDArray[np.generic]) -> NDArray[np.generic]:
-    """Widens a constant to float64 or int64."""
     return values.astype(np.float64 if values.dtype.kind == "f" else np.int64)
 
 
@@ -330,8 +328,6 @@ def per_channel_bias(
     added to `[batch, N]` therefore varies per inference and is not a valid bias.
 
     Args:
-        node: Node that adds the constant.
-        constant: Values to add.
         onnx_shape: The tensor's ONNX shape, without the batch axis.
         base_shape: The tensor's underlying shape, if it differs from `onnx_shape`.
         axis: Channel axis in the underlying shape.
@@ -340,7 +336,8 @@ def per_channel_bias(
     shape = constant.values.shape
     axis %= len(base_shape)
     # The constant may vary only along the channel axis. Axes are compared by size and stride
-    # (`place`), so that those of length 1 make no difference.
+    # (`place`), so that those of length 1 make no difference. For a [C, H, W] tensor, the channel
+    # axis has the place (C, H · W), which a constant of shape [C, 1, 1] matches and [W] does not.
     place = base_shape[axis], prod(base_shape[axis + 1 :])
     varying = [at for at in range(-len(shape), 0) if shape[at] != 1]
     places = [(shape[at], prod(onnx_shape[at + 1 or len(onnx_shape) :])) for at in varying]

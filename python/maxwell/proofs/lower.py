@@ -11,6 +11,11 @@ shift, and looks q up in its table. Throughout:
 - `ranges` has the least and greatest integer of each tensor so far. `bits` is the precision of
   multipliers, or None to match ONNX's rounding; `mismatches` counts where that fails.
 - A *dead* channel has weights so small that its output barely depends on the input.
+
+`_lower_step` first tries an exact form, in which q is the sum itself. Otherwise, it aims for the
+`unit` of the step's next quantisation (`leading_scale`), or for a calibrated `fine_step` if a
+smooth activation comes first. With an input scale of 0.02, a weight scale of 0.01 and a `unit` of
+0.1, the ratio is 0.002, which becomes the multiplier 33,554 with a shift of 24.
 """
 
 from __future__ import annotations
@@ -236,7 +241,10 @@ def _lower_linear(
     options: Options,
     bits: int | None,
 ) -> tuple[_LoweredStep, float]:
-    """Converts a dense layer or convolution. Also returns the scale of its table's input."""
+    """Converts a dense layer or convolution. Also returns the scale of its table's input.
+
+    `scale` is the input's scale, and `scales` has the weight scale of each output channel.
+    """
     assert step.weights is not None
     axis = 1 if isinstance(step.part, DensePart) else 0
     ints, scales = _weights(step.weights, axis, options, step.where)
@@ -279,6 +287,7 @@ def _lower_linear(
             # Keep a multiplier's rounding error out of the bias.
             biases[live] = np.rint(channels.biases[live] * 2.0**shift / factors[live])
     ints, biases[~live], factors[~live] = channels.rescale(ints, axis, shift)
+    # A rescaled channel that still varies was not compared with ONNX, so the count is unknown.
     if bits is not None or not (live | channels.constant()).all():
         mismatches = None
     op = replace(op, bias=tuple(biases.tolist()), requant=_requant(factors.tolist(), shift))

@@ -56,12 +56,10 @@ class Table:
 
     @property
     def q_hi(self) -> int:
-        """The largest input value that the lookup table covers."""
         return self.q_lo + len(self.values) - 1
 
     @property
     def span(self) -> Pair:
-        """The minimum and maximum output values of the table."""
         return min(self.values), max(self.values)
 
 
@@ -193,7 +191,7 @@ class ProofModel:
         return self.shapes()[-1]
 
     def macs(self) -> int:
-        """Returns the number of multiply-accumulate operations per inference."""
+        """Counts the multiply-accumulate operations of one inference."""
         return sum(op_macs(self, index) for index in range(len(self.ops)))
 
     def weight_bytes(self) -> bytes:

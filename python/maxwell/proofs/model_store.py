@@ -5,6 +5,10 @@ the names and scales. If a model hides its weights, only the owner can access it
 secrets are in `hiding`. Writes are atomic. Loading checks the model against its header, so
 corruption raises an error instead of yielding a different model. `transformers.storage` describes
 the files of a transformer.
+
+One file or checkpoint can be registered several times, with or without hiding and at either
+security level. These *variants* have different digests but share a name and a `variant_key`. A name
+selects the transformer that got it first (lowest `name_rank`), and is ambiguous among ONNX models.
 """
 
 from __future__ import annotations
@@ -245,6 +249,7 @@ class ModelStore:
         matches = self.find_all(word)
         if len(matches) == 1:
             return matches[0]
+        # The preferences narrow the choice, unless no model meets them.
         matches = [
             digest
             for digest in matches
@@ -300,6 +305,7 @@ class ModelStore:
             for digest, about in metadata.items()
             if about.source_sha256 == source_sha256 and (about.hiding or not hiding)
         ]
+        # Take the newest at the requested level, or else at the level of the oldest registration.
         if len(found) > 1 or (found and security):
             level = security or self.security(min(found)[1])
             found = [entry for entry in found if self.security(entry[1]) == level]
@@ -438,7 +444,6 @@ class ModelStore:
 
 
 def ambiguity_error(word: str, digests: list[str]) -> ProofError:
-    """Builds the error for a name or digest prefix that matches several models."""
     return ProofError(
         f"{len(digests)} models match {word!r}",
         code="MX1707",
@@ -467,7 +472,6 @@ def variant_key(about: ModelMetadata | TransformerMetadata) -> str:
 
 
 def name_rank(about: ModelMetadata | TransformerMetadata, name: str) -> int:
-    """Returns a model's position among those that were registered under a name."""
     return about.name_ranks.get(name, 0) if isinstance(about, TransformerMetadata) else 0
 
 
@@ -491,7 +495,6 @@ def locked_directory(directory: Path, *, wait: bool = False) -> Generator[None]:
 
 
 def model_names(about: ModelMetadata | TransformerMetadata) -> list[str]:
-    """Returns every name under which a model was registered, normalised."""
     aliases = about.aliases if isinstance(about, TransformerMetadata) else ()
     return [normalize_name(name) for name in (about.name, *aliases)]
 

@@ -2,7 +2,8 @@
 
 Values cross the boundary as bytes and integers: the model as JSON, weights as int16, and inputs and
 outputs as little-endian int16 with the batch axis first. Native failures, which have a kind and a
-message, are translated into Maxwell error codes.
+message, are translated into Maxwell error codes. An *opening* is one of the limited uses of a
+hiding commitment. A *link* proves that a new commitment holds the same weights as an old one.
 """
 
 from __future__ import annotations
@@ -66,7 +67,6 @@ class HiddenProof(NamedTuple):
 
 @contextmanager
 def native_errors() -> Generator[None]:
-    """Re-raises native failures as Maxwell errors."""
     try:
         yield
     except native.ProofFailure as error:
@@ -100,7 +100,6 @@ def register(
     """Commits to a model's weights. Runs once per model; takes a few ms per 10,000 weights.
 
     Args:
-        model: Model to register.
         seed: 32 fresh secret bytes for a hiding commitment, or None.
         openings: How many proofs and refreshes a commitment to secret weights allows.
         opened: Number of those uses already spent with this seed.

@@ -55,7 +55,6 @@ _DTYPES: Final = {
 
 
 def element_type(number: int) -> np.dtype[np.generic] | None:
-    """Returns the dtype for an ONNX element type code, or None if it is unsupported."""
     return _DTYPES.get(number)
 
 
@@ -181,7 +180,6 @@ def _opset(model: ModelProto, name: str) -> int:
 
 
 def _reject_unsupported(model: ModelProto, name: str) -> None:
-    """Rejects local functions, sparse initializers and graphs with too many nodes."""
     if model.functions:
         raise ProofError(
             f"{name}: local functions are not supported: {model.functions[0].name!r}",

@@ -1,5 +1,10 @@
 """Handlers that convert each supported ONNX operator to `Flow` steps.
 
+A `Flow` is a list of steps, each a linear operation followed by elementwise functions. A handler
+takes its inputs from the `Builder` (`b`), and then adds a step (Gemm), extends the step that made
+its input (Relu) or changes only the shape in which a tensor is seen (Reshape). Its `ref` is such a
+tensor, without the batch axis: `stored` if it holds integers, and `sole` if no other node reads it.
+
 Unsupported operators and options raise an error that names the node. Optional attributes use the
 defaults from the ONNX operator documentation.
 """
@@ -209,6 +214,7 @@ def _flatten(b: Builder, node: Node) -> None:
 
 
 def _reshape(b: Builder, node: Node) -> None:
+    """Reshapes all axes but the batch. A size of 0 copies the old size, and -1 takes the rest."""
     ref, target = b.ref(node, 0, stored=None), b.raw(node, 1)
     if target is None or target.ndim != 1 or target.dtype.kind != "i" or not target.size:
         raise node_error(node.label, "target shape must be a constant list", code="MX1703")

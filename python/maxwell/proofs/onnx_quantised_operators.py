@@ -2,6 +2,11 @@
 
 Zero points are subtracted on import. Padding with zeros then matches ONNX's padding with the zero
 point, and biases need no correction.
+
+In ONNX, a quantised operand takes three consecutive inputs: values, scale and zero point. QLinear
+nodes have the activation at index 0, the weights at 3, the output's scale at 6 and any bias at 8.
+Quantising an activation appends a `FakeQuantise` to the step that made it. Dequantising adds no
+work: it checks the grid, and clears `stored`, the flag for a tensor that ONNX sees as integers.
 """
 
 from __future__ import annotations
@@ -168,7 +173,6 @@ def _quantised_input(b: Builder, node: Node) -> TensorRef:
 
 
 def qlinear_matmul(b: Builder, node: Node) -> None:
-    """Converts a QLinearMatMul node to a dense step followed by quantisation."""
     if len(node.inputs) != 8:
         raise node_error(node.label, f"expected 8 inputs, got {len(node.inputs)}", code="MX1703")
     if node.inputs[3] in b.refs:
@@ -183,7 +187,6 @@ def qlinear_matmul(b: Builder, node: Node) -> None:
 
 
 def qlinear_conv(b: Builder, node: Node) -> None:
-    """Converts a QLinearConv node to a convolution step followed by quantisation."""
     if len(node.inputs) not in (8, 9):
         raise node_error(
             node.label, f"expected 8 or 9 inputs, got {len(node.inputs)}", code="MX1703"

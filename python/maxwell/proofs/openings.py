@@ -76,7 +76,6 @@ def proofs_left(openings: Openings) -> int:
 
 
 def format_proofs_left(count: int) -> str:
-    """Formats the result of `proofs_left`."""
     return f"{format_count(count, 'proof')} left"
 
 

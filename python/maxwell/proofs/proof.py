@@ -3,6 +3,9 @@
 A proof file is self-contained and includes the model header, so verification does not need the
 model. The header must hash to the digest that the verifier expects. That digest must come from a
 trusted source, never from the proof file itself.
+
+A proof that hides its input has `input_commitment` in place of `input`. Here, an *opening* is the
+secret with which an input is checked against that commitment, not a use of the weights' commitment.
 """
 
 from __future__ import annotations

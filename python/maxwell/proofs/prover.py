@@ -1,4 +1,10 @@
-"""Commits to a model's weights and proves its inferences."""
+"""Commits to a model's weights and proves its inferences.
+
+`Model._registered` is the native commitment. A hiding model also has `_hidden`: that commitment's
+secret seed, its history (*lineage*) and the counter of its limited uses (*openings*). The counter
+is in memory until `save` moves it to a file in `_store`. Each proof spends an opening beforehand,
+and `refresh` replaces both `_hidden` and `_registered`, so all three hold `_lock` for those steps.
+"""
 
 from __future__ import annotations
 

@@ -3,7 +3,8 @@
 Grids are symmetric and per tensor. Their range is the maximum magnitude observed on sample inputs,
 or a percentile of the magnitudes, which clips outliers in exchange for finer resolution. The
 samples are evaluated in floating point; only quantisation that the file already contains is
-applied. Weights need no samples; `lower` quantises them per channel.
+applied. Weights need no samples; `lower` quantises them per channel. A smooth activation, such as
+GELU, becomes a lookup table, so its input is rounded too, to the scale `Step.fine_step`.
 """
 
 from __future__ import annotations
@@ -67,7 +68,6 @@ class Options:
     """
 
     def __post_init__(self) -> None:
-        """Raises `ProofError` (MX1703) if an option is invalid."""
         if not (2 <= self.activation_bits <= 12 and 2 <= self.weight_bits <= 12):
             raise ProofError(
                 f"invalid bit widths {self.activation_bits} (activations) and {self.weight_bits} "
@@ -83,7 +83,6 @@ class Options:
 
 
 def needs_samples(flow: Flow) -> bool:
-    """Returns whether any tensor still needs calibration."""
     return flow.input_grid is None or any(
         step.grid is None or _needs_fine_step(step) for step in flow.steps
     )

@@ -173,7 +173,6 @@ CURVES: Final = {"Sigmoid": sigmoid, "Tanh": np.tanh, "Gelu": gelu, "Gelu(tanh)"
 
 
 def apply(fn: ElementwiseFn, real: Floats) -> Floats:
-    """Applies an elementwise function to floating-point values."""
     if isinstance(fn, FakeQuantise):
         return fn.grid.to_ints(real).astype(np.float64) * fn.grid.scale
     if isinstance(fn, Clamp):
@@ -228,7 +227,6 @@ def multipliers(
     Args:
         ratios: Positive real multiplier of each channel.
         bounds: Largest |acc| of each channel; 0 marks a dead (always zero) channel.
-        bits: Requested precision.
 
     Returns:
         One multiplier per ratio, and the shift.

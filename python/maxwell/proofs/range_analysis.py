@@ -108,7 +108,6 @@ def check(model: ProofModel, names: Sequence[str] | None = None, batch: int = 1)
     """Validates a model against the specification and returns each operation's bounds.
 
     Args:
-        model: Model to validate.
         names: Operation labels for error messages, such as the source ONNX nodes.
         batch: Batch size, used to check the tensor size limit.
 

@@ -56,7 +56,6 @@ def _hash(domain: bytes, *parts: bytes) -> bytes:
 
 
 def process_id(process_key: bytes) -> bytes:
-    """Derives a process ID by hashing the process's 32-byte public key."""
     assert len(process_key) == 32
     return _hash(_PROCESS_DOMAIN, process_key)
 
@@ -348,8 +347,6 @@ def check_order(claim: Claim, order: Order) -> None:
             code="MX1712",
         )
 
-
-# --- bytes -----------------------------------------------------------------------------------
 
 _SIZES: Final[Mapping[str, int]] = {
     "cluster_id": 32,

@@ -88,7 +88,6 @@ class HidingCommitment:
         self.openings.spend(reserve=refresh_reserve(self.openings.total))
 
     def directory(self, model_dir: Path) -> Path:
-        """Returns the directory that holds this commitment's files."""
         return model_dir / COMMITMENTS_DIR / str(len(self.lineage))
 
     def save(
@@ -97,8 +96,6 @@ class HidingCommitment:
         """Atomically saves the commitment in the model's directory, with owner-only permissions.
 
         Args:
-            model_dir: The model's directory in the store.
-            header: The commitment's public header.
             extra_files: Other files to save with the commitment, by name.
 
         Returns:

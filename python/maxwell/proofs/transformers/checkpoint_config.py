@@ -1,4 +1,9 @@
-"""Reads a checkpoint's config.json and collects every setting that cannot be imported."""
+"""Reads a checkpoint's config.json and collects every setting that cannot be imported.
+
+`parse_config` checks what all families share, and `_bert`, `_gpt2` or `_llama` then maps the
+family's own keys to a `ModelConfig`. An unsupported setting only adds to `problems`, so that the
+user sees all of them at once. Llama encodes positions by rotating pairs of channels (RoPE).
+"""
 
 from __future__ import annotations
 
@@ -109,8 +114,9 @@ class ModelConfig(msgspec.Struct, frozen=True, kw_only=True):
     def weight_counts(self) -> tuple[int, int]:
         """Returns the numbers of int16 and int64 values in the imported weight file."""
         queries, keys = self.heads * self.head_size, self.key_heads * self.head_size
-        hidden = self.hidden * (2 if self.family == "llama" else 1)
-        tables = 1 if self.tied or self.family == "bert" else 2
+        hidden = self.hidden * (2 if self.family == "llama" else 1)  # Llama's MLP has a gate.
+        tables = 1 if self.tied or self.family == "bert" else 2  # The embeddings, and any head.
+        # Matrices are int16, counted in `rows` of `width` values. Vectors and positions are int64.
         rows = self.layers * (2 * queries + 2 * keys + hidden + self.hidden)
         vectors = self.layers * (queries + 2 * keys + hidden + 4 * self.width) + 2 * self.width
         positions = 0 if self.family == "llama" else self.context_length
@@ -123,7 +129,7 @@ class Settings:
     def __init__(self, values: JsonObject, problems: list[str], prefix: str = "") -> None:
         self.values, self.problems, self._prefix = values, problems, prefix
         self.complete = True
-        """False once a malformed value has been replaced."""
+        """False once a malformed integer was replaced, which makes checks of shapes meaningless."""
 
     def reject(self, key: str, reason: str) -> None:
         self.problems.append(f"{self._prefix}{key} = {quote(self.values.get(key))}: {reason}")

@@ -117,7 +117,6 @@ def read_text(files: CheckpointFiles, name: str) -> str | None:
 
 
 def read_json(files: CheckpointFiles, name: str) -> object:
-    """Parses a JSON file, or returns None if it does not exist."""
     text = read_text(files, name)
     try:
         return None if text is None else json.loads(text)

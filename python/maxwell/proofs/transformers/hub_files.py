@@ -30,7 +30,6 @@ _SPACE_HINT: Final = "free some space, or set HF_HUB_CACHE to a directory on ano
 
 
 def pinned_source(repository: str, commit: str) -> str:
-    """Returns `hf:OWNER/NAME@COMMIT`."""
     return f"{HUB_PREFIX}{repository}@{commit}"
 
 

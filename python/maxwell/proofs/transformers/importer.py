@@ -1,4 +1,9 @@
-"""Imports a Hugging Face checkpoint as a `maxwell-model/2` transformer."""
+"""Imports a Hugging Face checkpoint as a `maxwell-model/2` transformer.
+
+`_check` first collects every problem that it can find without downloading weights. In a staging
+directory, `_write_model` then quantises the weights, and `_compare` measures how well the result
+agrees with the float model. Only then do the files move into place.
+"""
 
 from __future__ import annotations
 

@@ -145,7 +145,6 @@ class Architecture(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
             raise _invalid("architecture", error) from error
 
     def encode(self) -> str:
-        """Returns the canonical JSON."""
         return _canonical_json(self)
 
 

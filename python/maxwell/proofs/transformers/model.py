@@ -1,4 +1,12 @@
-"""Runs a registered transformer and proves its replies or embeddings."""
+"""Runs a registered transformer and proves its replies or embeddings.
+
+The native *engine* holds the weights and runs the model. The *prover* adds their commitment, and is
+needed only for proofs. Proving first checks the limits (`check_provable`), then computes any reply,
+and only then spends one of a hiding commitment's limited uses (*openings*), in `_begin_proof`.
+
+A *refresh* replaces a used-up commitment and lengthens the history (*lineage*) that every later
+proof carries. Any process may refresh, so the current commitment is always read from the store.
+"""
 
 from __future__ import annotations
 

@@ -87,7 +87,11 @@ def _bits(size: int) -> int:
 
 
 def _product_rounds(model: Architecture, rows: int, keys: int) -> list[int]:
-    """Returns the sum-check rounds of each product in one tile of positions."""
+    """Returns the sum-check rounds of each product in one tile of positions.
+
+    A sum-check takes one round for each bit of the indices that it sums over, so `row`, `key` and
+    the other locals are the bit lengths of dimensions.
+    """
     row, key, width, hidden = map(_bits, (rows, keys, model.width, model.hidden))
     head = _bits(model.key_heads) + _bits(model.heads // model.key_heads)
     channel = _bits(model.head_size)

@@ -121,6 +121,10 @@ def _out_of_range(name: str, reason: str) -> ProofError:
 class Quantiser:
     """Writes `weights.bin` one tensor at a time.
 
+    The file has the embeddings, each block, the final norm and any separate head. A `_write_`
+    method returns the `_Signal` of its output, from which the next one bounds its own. If the
+    stream's worst case is too wide, `write` rewinds and repeats the blocks with a capped range.
+
     With `hiding`, every step that the header reveals is a power of two.
     """
 
@@ -357,7 +361,7 @@ class Quantiser:
         `post_norm`, the skip connection carries the norm's output instead of the stream.
         """
         weight, bias = dense.read()
-        skip, skip_max = stream, float(1 << 35)
+        skip, skip_max = stream, float(1 << 35)  # The skip's input, and its largest multiplier.
         post_norm = self._config.family == "bert"
         if post_norm:
             skip, skip_max = (

@@ -2,6 +2,11 @@
 
 A model is imported and committed to in a staging directory, which is then renamed. A failed or
 interrupted registration therefore leaves the store unchanged.
+
+`register` always imports, and then reuses the digest of an equal stored model if that can still
+make proofs. Publishing over such a model replaces its files, which repairs any damage. A *variant*
+is a registration of the same checkpoint with other `openings` or `security`. To avoid an import,
+`find_source` matches a Hub name, or the *fingerprint* of a directory's file sizes and times.
 """
 
 from __future__ import annotations
@@ -133,7 +138,6 @@ def find_source(
     """Returns the first model that was registered from a hub name or an unchanged directory.
 
     Args:
-        store: The store to search.
         source: `hf:OWNER/NAME` or a directory.
         hiding: Whether the model hides its weights; None matches both.
         security: The exact security level in bits; None matches any.

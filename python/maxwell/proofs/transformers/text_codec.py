@@ -188,6 +188,7 @@ class TextCodec:
         frame = self._encode("", add_special_tokens=True)
         bodies = [(tokens, False)]
         if 0 < len(frame) <= len(tokens):
+            # `start` is the length of the frame's opening part. Its other tokens close the prompt.
             start = next((i for i, token in enumerate(frame) if token != tokens[i]), len(frame))
             bodies.append((tokens[start : len(tokens) - len(frame) + start], True))
         return any(

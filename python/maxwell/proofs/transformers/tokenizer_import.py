@@ -3,7 +3,9 @@
 The aim is to tokenize as Transformers would, and to note where the result differs. `spec` is the
 content of tokenizer.json, `kind` the tokenizer's class in Transformers, and `settings` the merged
 tokenizer_config.json and special_tokens_map.json. `import_tokenizer` applies the settings to
-`spec`, adds the tokens that they declare, and then checks the chat template.
+`spec`, adds the tokens that they declare, and then checks the chat template. `stated` has only the
+settings in the files, without the defaults of `kind`. `saved` is None if tokenizer.json is absent,
+and `frame` has the tokens that surround every input, such as `[CLS]` and `[SEP]`.
 """
 
 from __future__ import annotations
@@ -334,7 +336,11 @@ def add_tokens(
 def _declared_tokens(
     settings: JsonObject, listed: JsonObject, present: JsonObject, normalizes: bool
 ) -> dict[str, JsonObject]:
-    """Returns the flags of the tokens to add or update, in the order of Transformers."""
+    """Returns the flags of the tokens to add or update, in the order of Transformers.
+
+    Tokens that state an ID come first, sorted by it. Special tokens follow, unless they are already
+    `present` in tokenizer.json. Finally, every named token is marked as special.
+    """
     named = named_tokens(settings).values()
     extra = settings.get("extra_special_tokens") or settings.get("additional_special_tokens")
     fixed = {"special": True} if normalizes else {"special": True, "normalized": False}
