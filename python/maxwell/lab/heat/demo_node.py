@@ -194,7 +194,7 @@ class LiveNode:
             self._handovers.retry()
             self.udp.drain()
         if tick % 10 == 0 and self.config.status is not None:
-            self._write_status(self.config.status, now)
+            write_file(self.config.status, json.dumps(self.status(now)).encode(), wait=False)
 
     def _log(self, what: str) -> None:
         self.events.append(f"{self.udp.now_ms()} {what}")
@@ -261,6 +261,3 @@ class LiveNode:
             "events": list(self.events),
             "view": rows,
         }
-
-    def _write_status(self, path: Path, now_ms: int) -> None:
-        write_file(path, json.dumps(self.status(now_ms)).encode(), wait=False)

@@ -380,6 +380,7 @@ class Metrics:
         ages = np.array(self._ages) / 1_000 if self._ages else np.zeros(1)
         sheds = scenario.fails
         liars = sim.liars
+        spectral_peak = self._spectral_peak()
         return HeatReport(
             nodes=sim.config.nodes,
             scenario=scenario.name,
@@ -417,7 +418,7 @@ class Metrics:
             work_kept_ratio=_r(self._work / max(self._work_all, 1e-9), 6),
             load_sd_w=_r(self._load_sd()),
             spatial_sd_k=_r(self._spatial or float(np.std(plant.t_die_c))),
-            spectral_peak_ratio=_maybe(self._spectral_peak()),
+            spectral_peak_ratio=None if spectral_peak is None else _r(spectral_peak),
             bytes_per_node_s=_r(self._total_bytes / sim.config.nodes / scenario.duration_s),
             bytes_per_node_s_steady=_r(
                 (self._steady_bytes or self._total_bytes)
@@ -478,7 +479,3 @@ class Metrics:
 
 def _r(value: float | np.floating, digits: int = 3) -> float:
     return round(float(value), digits)
-
-
-def _maybe(value: float | None) -> float | None:
-    return None if value is None else _r(value)
