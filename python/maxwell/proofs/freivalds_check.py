@@ -125,7 +125,8 @@ class SecretVectors:
         bounds = self._bounds[index]
         # Compare against both bounds, because abs(-2^63) overflows int64.
         in_range = bool(((columns <= bounds) & (columns >= -bounds)).all())
-        if not in_range or not secret.holds(native_backend.to_bytes(rows), _to_bytes(columns)):
+        sums = np.ascontiguousarray(columns, "<i8").tobytes()
+        if not in_range or not secret.holds(native_backend.to_bytes(rows), sums):
             self._spent = True
             raise ProofError(
                 f"operation {index} ({NAMES[type(op)]}): accumulators do not match the matrix "
@@ -133,10 +134,6 @@ class SecretVectors:
                 code="MX1706",
                 hint="create new secret vectors before auditing again",
             )
-
-
-def _to_bytes(sums: NDArray[np.int64]) -> bytes:
-    return np.ascontiguousarray(sums, "<i8").tobytes()
 
 
 def sums_of(model: ProofModel, x: NDArray[np.integer]) -> list[NDArray[np.int64]]:

@@ -126,17 +126,6 @@ def dequantize(b: Builder, node: Node) -> None:
     b.bind(node, replace(_quantised_input(b, node), stored=False))
 
 
-def _check_grid(b: Builder, node: Node, ref: TensorRef, grid: Grid) -> None:
-    """Rejects an input if its scale or zero point differs from the one used to quantise it."""
-    if b.flow.known_grid(ref.tensor) != grid:
-        raise node_error(
-            node.label,
-            f"scale {grid.scale:.6g} and zero point {grid.zero} differ from those used to quantise "
-            "the input",
-            code="MX1703",
-        )
-
-
 def _quantised_constant(b: Builder, node: Node, index: int, axis: int) -> Weights:
     """Returns a quantised constant and its scales, with the zero point subtracted."""
     values, scale, zero = b.raw(node, index), b.raw(node, index + 1), b.raw(node, index + 2)
@@ -168,7 +157,13 @@ def _quantised_input(b: Builder, node: Node) -> TensorRef:
     grid = grid_of(zero.dtype, scale, int(zero.reshape(-1)[0]), node.label)
     if ref.tensor == 0 and b.flow.input_grid is None:
         b.flow.input_grid = grid
-    _check_grid(b, node, ref, grid)
+    if b.flow.known_grid(ref.tensor) != grid:
+        raise node_error(
+            node.label,
+            f"scale {grid.scale:.6g} and zero point {grid.zero} differ from those used to quantise "
+            "the input",
+            code="MX1703",
+        )
     return ref
 
 

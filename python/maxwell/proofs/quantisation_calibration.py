@@ -20,7 +20,6 @@ from maxwell.proofs.quantise import (
     GRID_MAX,
     GRID_MIN,
     Clamp,
-    ElementwiseFn,
     FakeQuantise,
     Grid,
     SmoothActivation,
@@ -165,12 +164,8 @@ def _needs_fine_step(step: Step) -> bool:
     """Returns whether a step needs an intermediate scale before its smooth activation."""
     if isinstance(step.part, IdentityPart) or step.fine_step is not None:
         return False
-    return leading_scale(step.fns) is None and _has_curve(step.fns)
-
-
-def _has_curve(fns: Sequence[ElementwiseFn]) -> bool:
-    first = next((fn for fn in fns if not isinstance(fn, Clamp)), None)
-    return isinstance(first, SmoothActivation)
+    first = next((fn for fn in step.fns if not isinstance(fn, Clamp)), None)
+    return leading_scale(step.fns) is None and isinstance(first, SmoothActivation)
 
 
 def _grid(real: Floats, options: Options) -> Grid:
