@@ -235,9 +235,8 @@ class _Search:
             tests = [path] if path.suffix == ".py" else []
             for directory, below, names in islice(os.walk(path), _TEST_DIRECTORIES_MAX):
                 below[:] = sorted(one for one in below if not one.startswith((".", "__")))
-                tests += (
-                    Path(directory, one) for one in sorted(fnmatch.filter(names, "test_*.py"))
-                )
+                test_names = sorted(fnmatch.filter(names, "test_*.py"))
+                tests += (Path(directory, one) for one in test_names)
             for test in (one for file in tests for one in (file, file.with_name("conftest.py"))):
                 if test.parent == place.folder:
                     self._add(test)
@@ -256,9 +255,8 @@ class _Search:
             options[option] = value
         place = place._replace(folder=place.path(options.get("--directory", ".")))
         start = place.path(options.get("--project", "."))
-        projects = [
-            one for one in (start, *start.parents) if os.path.isfile(one / "pyproject.toml")
-        ]
+        ancestors = (start, *start.parents)
+        projects = [one for one in ancestors if os.path.isfile(one / "pyproject.toml")]
         if projects and "--no-project" not in options:
             name = place.env.get("UV_PROJECT_ENVIRONMENT", ".venv")
             venvs = (one / name for one in projects if os.path.isdir(one / name))
@@ -333,8 +331,6 @@ def _entry_point(project: Path | None, name: str) -> str:
     """Returns the module of one of a project's console scripts; empty for another name."""
     if project is not None:
         with suppress(tomllib.TOMLDecodeError, RecursionError, LookupError, TypeError):
-            target = tomllib.loads(read_text(project / "pyproject.toml"))["project"]["scripts"][
-                name
-            ]
-            return str(target).partition(":")[0].strip()
+            scripts = tomllib.loads(read_text(project / "pyproject.toml"))["project"]["scripts"]
+            return str(scripts[name]).partition(":")[0].strip()
     return ""

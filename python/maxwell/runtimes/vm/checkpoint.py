@@ -120,9 +120,8 @@ def read_manifest(directory: Path) -> Manifest:
         raise corrupt_snapshot(directory, f"{MANIFEST}: {error.strerror}") from error
     except (ValueError, RecursionError, msgspec.ValidationError) as error:
         raise corrupt_snapshot(directory, f"{MANIFEST}: {error}") from error
-    if not manifest.files or not all(
-        map(_FILE_NAME.fullmatch, [*manifest.files, *manifest.drives])
-    ):
+    names = [*manifest.files, *manifest.drives]
+    if not manifest.files or not all(map(_FILE_NAME.fullmatch, names)):
         raise corrupt_snapshot(directory, f"{MANIFEST} has an invalid list of files")
     return manifest
 

@@ -406,9 +406,8 @@ class Runner:
     def _write_checkpoint(self, directory: Path, timeout: ActiveTimeout) -> int:
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir(mode=0o700, parents=True)
-        (directory / checkpoint.SESSION).write_bytes(
-            checkpoint.encode_json(self._session.snapshot())
-        )
+        state = checkpoint.encode_json(self._session.snapshot())
+        (directory / checkpoint.SESSION).write_bytes(state)
         pin_image(self._spec.machine.root, directory)
         self._monitor.save(directory, timeout)
         if self._spec.machine.disk_bytes:

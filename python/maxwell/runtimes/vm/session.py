@@ -245,10 +245,8 @@ class Session:
         channel.flush()
         # The descriptor None stands for an endpoint that never blocks, such as the file transfer.
         masks: dict[int | None, int] = dict.fromkeys((*others, process.console_fd), select.POLLIN)
-        for descriptor, events in (
-            channel.interest(),
-            *self._streams.interests(may_read=channel.has_room),
-        ):
+        interests = (channel.interest(), *self._streams.interests(may_read=channel.has_room))
+        for descriptor, events in interests:
             masks[descriptor] = masks.get(descriptor, 0) | events
         poller = select.poll()
         for descriptor, events in masks.items():

@@ -265,10 +265,8 @@ class ChangeApplier:
         if record.kind == Kind.PENDING and self._records <= records_max:
             return
         writers = self._writers.values()
-        if (
-            self._bytes > self._limit_bytes
-            or size + sum(writer.added_bytes for writer in writers) > 2 * self._limit_bytes
-        ):
+        added_bytes = size + sum(writer.added_bytes for writer in writers)
+        if self._bytes > self._limit_bytes or added_bytes > 2 * self._limit_bytes:
             limit = size_text(self._limit_bytes)
         elif (
             self._records > records_max

@@ -167,13 +167,12 @@ class _Layout:
         def is_inside(path: Path) -> bool:
             return next((p for p in path.parents if p in self._is_read_only), None) == root
 
+        left_out = {*self._excluded, *self.directories}
         return Share(
             host=str(root),
             guest=str(root),
             read_only=self._is_read_only[root],
-            excluded=tuple(
-                sorted(map(str, filter(is_inside, {*self._excluded, *self.directories})))
-            ),
+            excluded=tuple(sorted(map(str, filter(is_inside, left_out)))),
             replaced=tuple((str(p), data) for p, data in self._replaced.items() if is_inside(p)),
             patterns=self._patterns[root],
         )

@@ -114,9 +114,8 @@ class ChangeParser:
 
     def _parse(self) -> Generator[None]:
         while True:
-            number, mode, length, mtime_ns, size = HEADER.unpack(
-                (yield from self._read(HEADER.size))
-            )
+            header = yield from self._read(HEADER.size)
+            number, mode, length, mtime_ns, size = HEADER.unpack(header)
             kind = _GUEST_KINDS.get(number)
             if kind is None:
                 raise invalid_stream(f"unknown record type {number}")

@@ -124,9 +124,8 @@ def cpio_archive(entries: Iterable[CpioEntry]) -> bytes:
 
 def _is_intact(directory: Path) -> bool:
     with suppress(OSError):
-        return (
-            cached_digest(directory / "initramfs").encode() == (directory / "digest").read_bytes()
-        )
+        actual = cached_digest(directory / "initramfs")
+        return actual.encode() == (directory / "digest").read_bytes()
     return False
 
 

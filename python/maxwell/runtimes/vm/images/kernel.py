@@ -130,9 +130,8 @@ def _extract(
     contents = {"vmlinux": kernel_package.read_kernel(tree, staging)}
     # Debian's cloud kernel has these built in, so they do not select another cached kernel.
     modules = [*modules, *(x for x in ("crc32c_generic", "ext4") if any(tree.rglob(f"{x}.ko*")))]
-    for index, (name, code) in enumerate(
-        kernel_package.read_modules(tree, modules, staging).items()
-    ):
+    in_load_order = kernel_package.read_modules(tree, modules, staging)
+    for index, (name, code) in enumerate(in_load_order.items()):
         contents[f"modules/{index:02}-{name}.ko"] = code
     output = staging / "kernel"
     (output / "modules").mkdir(parents=True)

@@ -77,7 +77,12 @@ def pull(
             _wait(delay_s, describe_rate_limit(reference, delay_s), progress)
         except TemporaryError as error:
             if failures == len(RETRY_DELAYS_S):
-                raise _final_error(reference, error, tries=failures + 1) from None
+                raise VmError(
+                    f"cannot import {reference} in {failures + 1} tries: {error}",
+                    code="MX2104",
+                    hint=f"{registry_of(reference)} or the network to it is failing; try again "
+                    "later, which reuses the finished layers",
+                ) from None
             delay_s = RETRY_DELAYS_S[failures]
             failures += 1
             if turn is not None:
@@ -122,15 +127,6 @@ def _wait(delay_s: int, step: str, progress: Progress) -> None:
     for _ in range(delay_s):
         progress(step)
         time.sleep(1)
-
-
-def _final_error(reference: str, error: TemporaryError, *, tries: int) -> VmError:
-    return VmError(
-        f"cannot import {reference} in {tries} tries: {error}",
-        code="MX2104",
-        hint=f"{registry_of(reference)} or the network to it is failing; try again later, which "
-        "reuses the finished layers",
-    )
 
 
 def _export(layout: Path, target: Path) -> str | None:

@@ -110,7 +110,10 @@ def resolve_image(reference: str, progress: Progress | None = None) -> Image:
         if image is None and (name := parse_name(reference)) in BUILTIN_NAMES:
             image = _build_builtin(name, progress or no_progress)
         if image is None and (evicted := find_evicted(reference)) and evicted.origin.source:
-            image = _pull_again(reference, progress or no_progress)
+            from maxwell.runtimes.vm.images.pulls import obtain_image
+
+            image, hold = obtain_image(reference, progress or no_progress)
+            hold.close()
         if image is None:
             raise not_found_error(reference)
         note_use(image.path)
@@ -284,14 +287,6 @@ def corrupt_error(image: Image) -> VmError:
         code="MX2103",
         hint=f"run `maxwell image rm {image.short_digest}`, then build or import it again",
     )
-
-
-def _pull_again(reference: str, progress: Progress) -> Image:
-    from maxwell.runtimes.vm.images.pulls import obtain_image
-
-    image, hold = obtain_image(reference, progress)
-    hold.close()
-    return image
 
 
 def _build_builtin(name: str, progress: Progress) -> Image:

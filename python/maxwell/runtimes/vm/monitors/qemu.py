@@ -107,12 +107,8 @@ class Qemu(Monitor):
                 inherited.enter_context(theirs)
             pass_fds = [agent.fileno(), qmp.fileno()]
             arguments += ["-chardev", f"socket,id=agent,fd={agent.fileno()}"]
-            arguments += [
-                "-chardev",
-                f"socket,id=qmp,fd={qmp.fileno()}",
-                "-mon",
-                "qmp,mode=control",
-            ]
+            arguments += ["-chardev", f"socket,id=qmp,fd={qmp.fileno()}"]
+            arguments += ["-mon", "qmp,mode=control"]
             if snapshot is not None and int(self._machine.backend.version.split(".")[0]) >= 9:
                 # QEMU 9 deprecates passing a regular file as a descriptor.
                 mounts += ["--ro-bind", str(snapshot / _STATE), f"/vm/{_STATE}"]

@@ -171,9 +171,8 @@ class Server:
             try:
                 system.die_with_parent()
                 _capture_streams()
-                Importer(
-                    Recording(request, self._settings, give_up), self._shared, self._left_out
-                ).run()
+                recording = Recording(request, self._settings, give_up)
+                Importer(recording, self._shared, self._left_out).run()
                 os._exit(0)
             finally:
                 os._exit(1)

@@ -217,9 +217,8 @@ class Importer:
         """
         name = patch.rpartition(".")[2]
         if patch in _STREAMS:  # The standard library's top level names them only to run as scripts.
-            return (
-                name in module.co_names and self._recording.package not in sys.stdlib_module_names
-            )
+            is_standard = self._recording.package in sys.stdlib_module_names
+            return name in module.co_names and not is_standard
         return name in _names_in(module, is_nested=not self._is_by_library)
 
     def _collect(self, attributes_before: dict[str, set[str]]) -> SharedImport:

@@ -97,9 +97,8 @@ class ProcessWatcher:
             self._recording.add("effect", _change_search_path, changes, self._directory)
             self._search_path = list(sys.path)
         if warnings.filters != self._filters:
-            self._recording.add(
-                "effect", _change_filters, _changes(self._filters, warnings.filters)
-            )
+            changes = _changes(self._filters, warnings.filters)
+            self._recording.add("effect", _change_filters, changes)
             self._filters = list(warnings.filters)
         for descriptor, name in _STREAMS.items():
             stream = getattr(sys, f"__{name}__")

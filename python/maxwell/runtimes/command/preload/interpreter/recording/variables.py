@@ -100,9 +100,8 @@ class VariableWatcher:
             # Most likely, it passes over all variables to find those with its own prefix.
             stand_in = self._stand_ins.get(name)
             if stand_in is None:
-                stand_in = self._stand_ins[name] = _untouchable(
-                    partial(self._refuse, "reads", name)
-                )
+                on_use = partial(self._refuse, "reads", name)
+                stand_in = self._stand_ins[name] = _untouchable(on_use)
             return stand_in
         key = os.fsencode(name)
         self._names_read.add(name)
