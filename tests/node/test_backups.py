@@ -87,6 +87,7 @@ def test_restore_revives_no_revoked_grant_although_the_database_is_lost(tmp_path
         for token in (revoked, sub_grant):
             with connect_sync(state, grant=token) as holder, pytest.raises(GrantError):
                 holder.submit("samples:hello.wasm", funds="1J")
+        # This comes first, because a job that lives through a settlement earns a basic income.
+        await_true("its credits return", lambda: balances(node)["default"] == 900_000_000)
         with connect_sync(state, grant=kept) as holder:
             assert holder.submit("samples:hello.wasm", funds="1J").wait().exit_code == 0
-        await_true("its credits return", lambda: balances(node)["default"] == 900_000_000)
