@@ -2,6 +2,9 @@
 
 Other ignored files are copied, because jobs need environments and data, and write their results to
 ignored paths. Credentials are refused and not omitted, since a job may silently go on without them.
+
+`check_ignored_secrets` checks a copy, and `secrets_to_hide` a sandbox's view. Both refuse a file if
+`_has_secret` and `_is_ignored` hold, unless Maxwell's own patterns exclude it or ask for it (`!`).
 """
 
 from __future__ import annotations
@@ -67,7 +70,7 @@ _CANDIDATE: Final = re.compile(
     r"secret|credential|pass|key|token|account|env|id_|\.(?:git$|local|netrc|npmrc|pypirc|tfvars"
     r"|p12|pem|pfx)"
 )
-"""Is in every lower-case path that those match, and is much faster to search for."""
+"""A fast first test, which occurs in the lower-case path of every file that may have a secret."""
 _GIT_CREDENTIALS: Final = re.compile(
     rb"(?im)https?://([^/\s]*:|[^/\s]{20})[^/\s]*@|^\s*extraheader"
 )
@@ -200,7 +203,7 @@ def _secrets_below(root: Path) -> Iterator[str]:
 
 
 def _is_settled(root: Path, name: str, settled: Collection[Path]) -> bool:
-    """Runs are hidden, and the files in attempts' directories are the work of sandboxed jobs."""
+    """Also skips saved runs, which are hidden anyway, and what jobs wrote in their attempts."""
     paths = (root / one for one in (Path(name), *Path(name).parents[:-1]))
     return any(path in settled or path.name == ATTEMPTS_DIR or is_batch_run(path) for path in paths)
 

@@ -1,4 +1,9 @@
-"""Starts a command's supervisor process and communicates with it over a socket."""
+"""Starts a command's supervisor process and communicates with it over a socket.
+
+The owner calls `prepare`, starts the command with `allow`, and calls `read` whenever the socket is
+readable. `supervisor_protocol` lists the reports, which end with `gone` or `failed`. `close` shuts
+the sending side, at which the supervisor kills what is left, and then reads until `closed`.
+"""
 
 from __future__ import annotations
 
@@ -101,7 +106,6 @@ class SupervisorChannel:
             environ: the environment; defaults to the supervisor's.
             cores: how many of `cpus` the command starts on; all by default.
             memory_max: the tree's memory limit in bytes.
-            processes_max: the tree's process limit.
             meter: one of `cgroups.METERS`, or empty for the first available. A forked
                 supervisor uses the fork server's meter instead.
             cpus: the CPUs to choose from; by default, those that this process may use.
@@ -231,7 +235,6 @@ class SupervisorChannel:
         self._send("vm", encode((name, *map(os.fsencode, paths))))
 
     def kill(self) -> None:
-        """Kills the command and all of its descendants."""
         self._send("kill")
 
     def close(

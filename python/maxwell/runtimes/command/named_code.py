@@ -3,6 +3,10 @@
 That is its script or program, what a shell script runs in turn, and the modules that Python
 or JavaScript imports. Installed programs and packages are left out, and so are the other arguments,
 which are data or work.
+
+`_Search.command` removes wrappers such as `timeout 5`, and chooses a method by the program's name.
+A method that finds another command calls it again: `sh run.sh` adds run.sh, whose line
+`uv run main.py` adds main.py and its imports. A `prefix` is the directory above Python's `bin`.
 """
 
 from __future__ import annotations
@@ -79,7 +83,6 @@ def named_code(words: Sequence[str], folder: Path, env: Mapping[str, str]) -> li
     Args:
         words: the command. For a judge, it is `sh -c JUDGE`.
         folder: its working directory, which need not exist.
-        env: its variables.
     """
     search = _Search()
     with suppress(OSError, ValueError):  # A word can be an impossible path. The job reports that.
@@ -91,7 +94,7 @@ class _Search:
     def __init__(self) -> None:
         self.files: dict[Path, None] = {}
         self._written: set[Path] = set()
-        """The files that a script has written so far. If it runs one, that is its work."""
+        """The files that a script has written so far. They are not code, even if it runs them."""
 
     def _add(self, path: Path) -> bool:
         """Adds a path if it is a new file of the user's own code, and returns whether it was."""
@@ -152,10 +155,8 @@ class _Search:
             if self._add(file) and file.suffix in JAVASCRIPT_SUFFIXES:
                 pending += imported_files(file)
 
-    # Shells.
-
     def _shell(self, arguments: Sequence[str], place: _Place) -> None:
-        is_text = False
+        is_text = False  # After `-c`, the first operand is the script itself, and not its path.
         for previous, word in zip(["", *arguments], arguments, strict=False):
             if word.startswith(("-", "+")) or re.fullmatch(r"[-+]\w*o", previous):
                 is_text |= bool(re.fullmatch(r"-\w*c\w*", word))
@@ -178,7 +179,7 @@ class _Search:
             rest, env = _unwrapped(words, place.env)
             copies = rest[-1:] if rest and rest[0] in {"tee", "cp", "mv"} else ()
             self._written.update(place.path(_expanded(one, known)) for one in (*outputs, *copies))
-            if not rest:
+            if not rest:  # Only assignments, which later commands see if their values are known.
                 place = place._replace(env={k: v for k, v in env.items() if "$" not in v})
             elif rest[0] == "cd":
                 place = place._replace(folder=place.path(rest[-1]))
@@ -186,8 +187,6 @@ class _Search:
                 place = _activated(place, place.path(rest[-1]).parent.parent)
             elif not (rest[0] in {".", "source"} and rest[-1].endswith("env")):  # It has secrets.
                 self.command(words, place)
-
-    # Python.
 
     def _python(self, arguments: Sequence[str], prefix: Path | None, place: _Place) -> None:
         words = iter(arguments)
@@ -227,7 +226,7 @@ class _Search:
         _searches[key] = Snapshot({*pending, *search.directories()}, started_ns), self.files.copy()
 
     def _tests(self, arguments: Sequence[str], place: _Place) -> None:
-        """Adds the named tests. What they import from the working directory is under test."""
+        """Adds the named tests, but not the code under test, which is in the working directory."""
         for word in arguments:
             path = place.path(word.partition("::")[0])
             if word.startswith("-") or not word:

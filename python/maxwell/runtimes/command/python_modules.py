@@ -1,6 +1,7 @@
 """Finds the user's own modules that a Python program imports, without running any of it.
 
 The program may be for another version of Python, so its text is searched instead of compiled.
+`imports_of` finds the names, and `ModuleSearch` resolves each to files, one dotted part at a time.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ def cached_per_file[T](parse: Callable[[Path], T]) -> Callable[[Path], T]:
 
 
 class Snapshot:
-    """Tells whether some files and directories are as a search found them from `started_ns` on."""
+    """Tells whether the files that a search began to read at `started_ns` are still unchanged."""
 
     def __init__(self, paths: Iterable[Path], started_ns: int) -> None:
         self._states = {str(path): file_state(path) for path in paths}
@@ -113,7 +114,6 @@ def imports_of_file(file: Path) -> Imports:
 
 
 def is_library(path: Path) -> bool:
-    """Returns whether a path is part of an installed package."""
     return not _LIBRARY_DIRECTORIES.isdisjoint(path.parts)
 
 
@@ -123,8 +123,6 @@ class ModuleSearch:
     Args:
         roots: the directories that come first, such as that of the script.
         prefix: the interpreter's installation or virtual environment, for editable installs.
-        folder: the working directory.
-        env: the variables.
     """
 
     def __init__(
@@ -134,7 +132,7 @@ class ModuleSearch:
         self._folder = folder
         self._roots = [*roots, *(Path(os.path.normpath(folder / entry)) for entry in listed)]
         self._below: dict[tuple[str, tuple[Path, ...]], tuple[Path, ...]] = {}
-        """Caches `_look_up`: for a name in some directories, those of its submodules."""
+        """Maps each (name, directories) that was looked up to the directories of its submodules."""
         self._mapped: dict[str, Path] = {}  # The directories of editable installs, by package.
         for site in _site_directories(prefix, env):
             added = _site_additions(site)

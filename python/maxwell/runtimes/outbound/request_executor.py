@@ -180,8 +180,6 @@ class Broker:
 
 
 class _Transfer:
-    """A single outbound HTTP request and its response."""
-
     def __init__(self) -> None:
         self.was_sent = False
         """Whether sending has started. Unsent requests are not billed."""
@@ -258,7 +256,7 @@ class _Transfer:
 
 
 def _shutdown_socket(sock: socket.socket) -> None:
-    """Shuts down the socket to interrupt any blocked read."""
+    """Interrupts any blocked read."""
     # The connection may already be closed.
     with contextlib.suppress(OSError):
         sock.shutdown(socket.SHUT_RDWR)

@@ -148,8 +148,6 @@ class Files(Endpoint):
     """Sends the shared directories to the guest, and applies the guest's changes.
 
     Args:
-        transfer: the host's side of the transfer.
-        outgoing: the data to send.
         on_error: called if a change set is rejected; no further one is applied.
     """
 

@@ -1,9 +1,9 @@
 """Creates, keeps and expires the directories that hold VMs' disks.
 
-The engine locks a directory's record while its job lives. A directory without that lock is *kept*,
-so a crash needs no cleanup to preserve it. Keeping needs no space, because the host's disk may be
-full: it renames the record, whose modification time then starts the retention period. Ages come
-from a `NodeClock`, so a step of the system clock deletes nothing.
+A directory's *record* is its `DiskOwner` in `job.json`, which the engine locks while the job lives.
+Without that lock the directory is *kept*, so a crash needs no cleanup to preserve it. Keeping needs
+no space, as the host's disk may be full: it renames the record to `kept.json`, whose time starts
+the retention period. Ages come from a `NodeClock`, so a step of the system clock deletes nothing.
 """
 
 from __future__ import annotations

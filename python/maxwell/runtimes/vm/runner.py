@@ -92,7 +92,11 @@ _SIGNALS: Final[dict[int, SignalTarget]] = {
 
 
 class Runner:
-    """Runs one VM until its command exits. `control` is the socket to the supervisor."""
+    """Runs one VM until its command exits. `control` is the socket to the supervisor.
+
+    `_start` resumes a checkpoint, or else restores a template or boots. `_serve` relays until the
+    command exits or `_suspend` replaces this process. `_finish` then drains files and output.
+    """
 
     def __init__(self, launch: Launch, control: int) -> None:
         self._launch = launch
@@ -244,7 +248,7 @@ class Runner:
         if count := result.orphan_count:
             self.report("warning", orphan_warning(count))
         # Signals that the command survived are not requests to end the job.
-        self._received &= {-result.status}
+        self._received &= {-result.status}  # Keeps only the signal that killed it, if any.
         # The result of an earlier change set decides whether the last one must repeat it.
         self._drain_files()
         session.sync_files()
@@ -338,8 +342,6 @@ class Runner:
             raise VmError("the VM's supervisor has exited")
         return decode(data)
 
-    # Signals.
-
     def _take_signals(self) -> bytes:
         with suppress(BlockingIOError):
             numbers = os.read(self._signals, 4_096)
@@ -358,7 +360,7 @@ class Runner:
             if number == signal.SIGWINCH:
                 session.resize()
             elif session.state.start_errno is None and number != signal.SIGTSTP:
-                raise _SignalledError(number)
+                raise _SignalledError(number)  # No command has started that could receive it.
             if number == signal.SIGTSTP:
                 self._is_stop_requested, session.is_stopped = True, False
             self._signal(number, target)
@@ -371,8 +373,6 @@ class Runner:
 
     def _signal(self, number: int, target: SignalTarget) -> None:
         self._session.channel.send(Kind.SIGNAL, number, bytes([target]))
-
-    # Suspension.
 
     def _suspend(self, directory: Path) -> None:
         """Writes a checkpoint and replaces this process. Returns only if the VM keeps running."""

@@ -78,7 +78,7 @@ class SessionState(msgspec.Struct):
     needs_all_files: bool = False
     """Whether the host's directories may lack earlier changes, after a move or a write error."""
     streams: dict[int, StreamState] = {}
-    deferred: bytes = b""
+    deferred: bytes = b""  # Only a checkpoint fills this, `streams` and `files`; see `snapshot`.
     files: bytes | None = None
     accepts_inbound: bool = False
     """Whether the agent knows CONNECT. The one in a version 1 checkpoint would exit."""
@@ -89,6 +89,10 @@ class SessionState(msgspec.Struct):
 
 class Session:
     """The host's side of one command in a VM.
+
+    The runner calls `start`, or `restore` for a checkpoint, and then `poll` in a loop. Each call of
+    `sync_files` asks for one change set, and `poll` applies it and saves the new *baselines*: the
+    file versions that both sides have, which a recovery needs.
 
     Attributes:
         is_stopped: set when the command is stopped by a signal; the caller clears it.
@@ -185,7 +189,7 @@ class Session:
         probe, timeout = self.inbound.probe(port), ActiveTimeout(_PROBE_TIMEOUT_S, "respond")
         while probe.is_writing and not timeout.has_expired():
             self.poll(STEP_S)
-        if probe.is_reset:
+        if probe.is_reset:  # The guest refused the connection, so the port is free.
             self.channel.send(Kind.LISTEN, 0, port.to_bytes(2, "little"))
             self.state.added_gateway_ports += (port,)
 
@@ -226,7 +230,6 @@ class Session:
 
     @property
     def has_output(self) -> bool:
-        """Whether standard output or error is still open."""
         return not self._streams.states.keys().isdisjoint((STDOUT, STDERR))
 
     @property

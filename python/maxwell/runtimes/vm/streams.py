@@ -1,7 +1,8 @@
 """Multiplexes byte streams over the agent channel, with a window for each stream.
 
 The windows keep a stalled stream from blocking the others, and bound the memory that a guest can
-make the runner hold.
+make the runner hold. The guest's data waits in `pending` until `serve` writes it to the endpoint,
+and is then returned as credit. A stream closes once it is neither reading nor writing.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class Endpoint:
         """Signals that no more data will be written."""
 
     def close(self) -> None:
-        """Releases the endpoint."""
+        """Releases the endpoint, once both directions have ended."""
 
 
 class StreamState(msgspec.Struct):

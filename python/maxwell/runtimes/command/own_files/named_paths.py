@@ -44,10 +44,10 @@ class NamedPaths:
     """The words and strings of a program that may be paths.
 
     Attributes:
-        read: all but those that it only writes.
-        opened: those that it certainly uses as files.
-        written: those that it visibly writes.
-        replaced: those of them whose contents it discards.
+        read: every possible path, except a shell's outputs. Most are only arguments or strings.
+        opened: the paths that it certainly uses as files, as in `cat a` or `< a`.
+        written: the paths that it visibly writes, as in `>> a`, `cp b a` or `open("a", "w")`.
+        replaced: the written paths whose old contents it discards, as in `> a`.
         modules: the top-level Python modules that it imports.
         programs: the programs that its shell commands start.
         mentioned: the files in all of its text, also in a sentence such as a prompt.
@@ -137,8 +137,8 @@ class NamedPaths:
         elif _TAKES_PATTERN.fullmatch(name):
             has_pattern_file = any(re.fullmatch(r"-\w*f", word) for word in arguments)
             has_values = any(re.fullmatch(r"-\w*[emvABC]|--arg\w*", word) for word in arguments)
-            add = self._add if has_values else self._open
-            add(operands if has_pattern_file else operands[1:])
+            add = self._add if has_values else self._open  # An operand may be an option's value.
+            add(operands if has_pattern_file else operands[1:])  # Else the first is the pattern.
         elif name in {"cat", "cmp", "diff"}:
             self._open(operands)
         elif name not in _TAKES_TEXT:

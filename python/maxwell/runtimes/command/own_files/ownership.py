@@ -2,6 +2,10 @@
 
 A file is the command's code, the judge's code or data, or *work*: what the job writes for its judge
 to read. Nothing is run to find that out, so the rules go by the paths that the two programs spell.
+
+If `python agent.py` writes `solution.py`, and the judge `python check.py key.json` imports
+`solution`, then `command_code` has agent.py, `judge_code` has check.py, `judge_data` has key.json
+and `work` has solution.py. `_is_work` is the central rule: it keeps a path out of the judge's sets.
 """
 
 from __future__ import annotations
@@ -88,7 +92,7 @@ class Ownership:
 
     @cached_property
     def work(self) -> set[str]:
-        """The relative paths that both sides name: the judge means the attempt's file by them.
+        """The relative paths in the judge's code that refer to the attempt's own files.
 
         The project may have a file of that name too, left by an earlier run of the command.
         """
@@ -99,7 +103,6 @@ class Ownership:
 
     @cached_property
     def tests(self) -> set[Path]:
-        """The project's tests, by their usual names."""
         return tests_in(self.judge_home)
 
     @cached_property
@@ -149,7 +152,7 @@ class Ownership:
     def _code(self, command: Sequence[str], home: Path) -> Files:
         files = _in_real_directories(named_code(command, home, self.env))
         if not with_parents(files).isdisjoint(self._writable_roots):
-            # A job could make it import any file of the host.
+            # A job can edit this code to import any host file, so keep only files inside `home`.
             files = tuple(file for file in files if home in real(file).parents)
         if any("../" in word for word in command):  # It may be relative to the job's directory.
             above = _in_real_directories(named_code(command, self.folder, self.env))

@@ -75,7 +75,7 @@ def judge_view(files: Ownership) -> ProjectView:
     named = NamedPaths(files.judge_command).read
     if not files.job.batch or any(real(name) == home for name in named if name[0] == "/"):
         shown.add(home)  # A single job's judge, or one that names the project, gets all of it.
-    # The submitter's $PWD may lead through a link.
+    # `ways` are other paths to `home`, because the submitter's $PWD may lead through a link.
     ways = {one for name in named if name[0] == "/" for one in (Path(name), *Path(name).parents)}
     cwd = ATTEMPT_PATH if files.job.attempts_folder else None
     # The judge keeps its own files, but not the task list, even if it names that.
@@ -97,7 +97,8 @@ def judge_view(files: Ownership) -> ProjectView:
 def _needs_repository(files: Ownership) -> bool:
     """Returns whether to show the git repository around an attempt's directory.
 
-    The project's has all of its files, so it is shown only if it tracks that directory.
+    The project's own repository would reveal every file of the project. An attempt inside the
+    project therefore sees one only if it has a nearer repository, or its directory is tracked.
     """
     folder = str(files.folder)
     if not files.job.batch or (project := str(files.project)) not in parents_of(folder):
@@ -117,7 +118,7 @@ def judge_secrets(files: Ownership) -> set[Path]:
     packages = directories_of(matching(files.command_code, files.project, _PACKAGE_FILE))
     tests = files.tests.union(*map(tests_in, packages))
     data = (p for p in files.judge_data | tests if not any(is_within(p, one) for one in given))
-    needed = with_parents(files.command_code + tuple(given))
+    needed = with_parents(files.command_code + tuple(given))  # Hiding these would break the job.
     secrets = {*data, *files.own_judge_code} - needed
     for source in [path for path in secrets if path.suffix == ".py"]:
         secrets.update(source.parent.glob(f"__pycache__/{glob.escape(source.stem)}.*.pyc"))
@@ -142,7 +143,7 @@ def _with_packages(code: Files, home: Path) -> set[Path]:
 
 
 def batch_files(files: Ownership, shown: Iterable[Path]) -> set[Path]:
-    """Returns the list, and the runs and other attempts that a sandbox would show."""
+    """Returns what to hide of batches: the task list, saved runs and other attempts' files."""
     job = files.job
     given = [real(entry.host) for entry in job.dirs]
     found = {*map(real, job.judge_only_files)}

@@ -1,4 +1,9 @@
-"""Recognizes the commands that run a Python script, module or console script."""
+"""Recognises the commands that run a Python script, module or console script.
+
+`python_command` unwraps `sh -c`, follows a shebang line and parses Python's options. A *launcher*,
+such as `uv run` or a pyenv shim, chooses the interpreter itself, and so gives a
+`LaunchedCommand` for `launched_program` to complete. A string says why a command cannot be forked.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +62,6 @@ class PythonCommand(NamedTuple):
     """Whether its stdout goes to its stderr, as a judge's does."""
 
     def fork_spec(self) -> bytes:
-        """Returns the `Task` that tells a fork to run this command."""
         task = Task(
             interpreter=encode_text(self.interpreter),
             kind=self.kind,

@@ -36,7 +36,6 @@ def prepare_disk(spec: RunnerSpec, snapshot: Path | None) -> Path | None:
     """Fills a VM's disk directory, and marks it as in use until this process exits or executes.
 
     Args:
-        spec: the VM.
         snapshot: its template or checkpoint; None if it boots.
 
     Returns:

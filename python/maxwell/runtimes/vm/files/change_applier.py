@@ -144,7 +144,11 @@ def _flush_entry(parent_fd: int, name: str) -> None:
 
 
 class ChangeApplier:
-    """Applies change sets to the writable shares, by index. Implements `RecordHandler`."""
+    """Applies change sets to the writable shares, by index. Implements `RecordHandler`.
+
+    `handle` gets each record. A `FILE` is staged in `_file`, filled by `write_content` and put in
+    place by `finish_file`. Deletions wait for `_commit`, which cancels them if any entry failed.
+    """
 
     def __init__(
         self,
@@ -157,14 +161,14 @@ class ChangeApplier:
         self.completed = 0
         self.failure = ""
         self.pending = PendingFiles()
-        self.is_disk_synced = False  # Set once changes follow the list, which shows a good flush.
+        self.is_disk_synced = False  # The guest sends changes after its list only if it flushed.
         self._prefix = ""  # Makes `pending` paths absolute, except in the working directory.
         self._writers = writers
         self._unflushed = {writer: UnflushedEntries(writer) for writer in writers.values()}
         self._space = {writers[index]: ResultSpace(shares[index]) for index in writers}
         self._limit_bytes = limit_bytes
         self._factor = _RECOVERY_FACTOR if is_recovery else 1
-        self._writer: WriteBack | None = None
+        self._writer: WriteBack | None = None  # That of the latest `SHARE` record.
         self._file: tuple[WriteBack, Record, StagedFile] | None = None
         self._failures = SkippedPaths()
         self._records = 0  # This and `_bytes` count the present change set.

@@ -101,7 +101,7 @@ class ChangeParser:
     def __init__(self, handler: RecordHandler) -> None:
         self._handler = handler
         self._data = memoryview(b"")
-        self._steps = self._parse()
+        self._steps = self._parse()  # It yields whenever `_data` runs out, and `feed` resumes it.
 
     def feed(self, data: bytes) -> None:
         """Passes on everything that `data` completes. The parser is unusable after an error.

@@ -2,6 +2,7 @@
 
 Each share has a `Baseline`: the versions of its entries that the guest received (`copied`) or has
 sent back (`written`). A host file of any other version is a conflict, and is not overwritten.
+A missing host entry counts as deleted by the user, unless the baseline lists it as `absent`.
 """
 
 from __future__ import annotations
@@ -150,7 +151,6 @@ class FileTransfer:
         return msgspec.msgpack.encode(self._baselines)
 
     def close(self) -> None:
-        """Discards an unfinished file."""
         self._applier.discard_file()
 
 

@@ -81,7 +81,7 @@ class Survey:
         for image in cached:  # A base counts as used whenever an image on top of it is.
             for digest in self._with_bases([image.digest]):
                 used_s[digest] = max(used_s.get(digest, 0), used_s[image.digest])
-        # The second sort is stable, so an image goes before its base.
+        # `entries` keeps this order among equal times, so an image is evicted before its base.
         cached.sort(key=lambda image: -len(self._with_bases([image.digest])))
         entries = [*_layers(), *self._snapshots(used_s)]
         entries += (

@@ -4,7 +4,8 @@ A delta is a qcow2 file, which QEMU reads directly, followed by the image's trai
 digest is that of the whole file that the delta stands for, so a peer can store it without the base.
 
 A delta with blocks has a whole image as its base. One without blocks changes only the settings of
-a whole image, or of a delta with blocks.
+a whole image, or of a delta with blocks. The *trailer* follows the file system, and holds those
+settings. In qcow2, an *index* lists *tables*, which give each block's offset, or 0 for the base's.
 """
 
 from __future__ import annotations

@@ -88,7 +88,7 @@ class Inodes:
         found: dict[str, int] = {}
         for offset in range(0, len(data), self._block_bytes):
             block = data[offset : offset + self._block_bytes]
-            try:
+            try:  # A block has (inode number, name offset) pairs, which end at the first name.
                 table = list(_ENTRY.iter_unpack(block[: _ENTRY.unpack_from(block)[1]]))
             except struct.error:
                 raise self._malformed("a directory is invalid") from None
@@ -136,7 +136,6 @@ class Inodes:
         self._file.flush()
 
     def number_at(self, offset: int) -> int:
-        """Returns the number of the inode at an offset."""
         return (offset - self._table_offset) // _INODE_SLOT_BYTES
 
     def superblock_changes(self, size_bytes: int) -> list[tuple[int, bytes]]:

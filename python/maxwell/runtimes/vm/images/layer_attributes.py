@@ -1,6 +1,7 @@
 """Restores the owners and modes that unpacking an image without root loses.
 
-The headers of the layers are replayed in memory, by the rules that umoci applies on disk.
+The headers of the layers are replayed in memory, by the rules that umoci applies on disk. A
+*whiteout* `.wh.NAME` deletes NAME from the earlier layers, and an opaque one their whole directory.
 """
 
 from __future__ import annotations
@@ -72,7 +73,6 @@ class LayerAttributes:
                         pending.append((file, inode))
 
     def describe_losses(self) -> list[str]:
-        """Describes the attributes that `apply` cannot restore."""
         paths: dict[str, list[str]] = {}
         pending = [("", self._root)]
         while pending:

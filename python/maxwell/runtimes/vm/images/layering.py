@@ -108,7 +108,7 @@ def _write_delta(base: Path, layers: Sequence[Path], metadata: Metadata, output:
 
 
 def _shows_old_variables(drive: Path, metadata: Metadata) -> bool:
-    """A guest sees the trailer of a whole image, unless a delta with blocks covers it."""
+    """Returns whether a guest could read a template's removed variable in the drive's trailer."""
     old = None if read_delta(drive) else read_metadata(drive)
     return bool(old and old.template and old.env.items() - metadata.env.items())
 
@@ -185,7 +185,6 @@ def _write_layout(layout: Path, layers: Sequence[Path]) -> list[Path]:
 
 
 def write_changes(tree: LayeredTree, delta: DeltaWriter) -> None:
-    """Writes the files that the tree's layers have changed."""
     changes = list(_changed_files(tree))
     link_counts = Counter(file for file, _ in changes)
     new = [file for file in link_counts if file.inode is None]

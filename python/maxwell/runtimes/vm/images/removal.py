@@ -61,6 +61,7 @@ def remove_image(reference: str, *, force: bool = False) -> Removal:
                 return _forget_evicted(reference)
             name = parse_name(reference)
             tags = (other.rpartition(":")[2] for other in image.names if other != name)
+            # The IDs of a template's builds are tags too, but do not keep it.
             is_kept = any(not (image.template and BUILD_ID.fullmatch(tag)) for tag in tags)
             if name is not None and name in image.names and is_kept:
                 name_link(name).unlink()

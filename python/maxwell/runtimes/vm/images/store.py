@@ -261,7 +261,6 @@ def link_names(image: Path, names: Sequence[str], staging: Path) -> None:
 
 
 def name_link(name: str) -> Path:
-    """Returns the path of a normalized name's symbolic link."""
     return vm_directory() / "names" / name.replace("/", "+")
 
 

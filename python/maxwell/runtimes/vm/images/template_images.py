@@ -73,7 +73,7 @@ def remove_tenant_images(grant_ids: Collection[str]) -> None:
 
 
 def remove_names(names: Collection[str]) -> None:
-    """Removes any given names, and deletes the endpoint's images that are no longer needed."""
+    """Removes any given names, and then old build IDs and the images that nothing needs."""
     with translate_os_errors("remove a template"), locked(_LOCK):
         with locked("images"):
             for name in names:

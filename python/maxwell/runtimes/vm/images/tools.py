@@ -66,7 +66,6 @@ _FULL_DISK_BYTES: Final = 1 << 20
 def require_x86_64(
     feature: str = "a VM", hint: str = "use --confine to isolate a command without a VM"
 ) -> None:
-    """Raises MX2101 on other processors."""
     if (machine := platform.machine()) != "x86_64":
         message = f"{feature} needs an x86-64 host, and this one is {machine}"
         raise VmError(message, code="MX2101", hint=hint)

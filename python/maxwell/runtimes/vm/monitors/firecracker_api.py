@@ -34,7 +34,6 @@ class RequestRejectedError(VmError):
 
     @property
     def reason(self) -> str:
-        """Firecracker's own message."""
         return self.message.partition(": ")[2]
 
 

@@ -52,7 +52,6 @@ class MonitorProcess:
     Args:
         machine: the machine, whose files are mounted read-only.
         sandbox: bubblewrap's path and isolation options.
-        arguments: the monitor's arguments.
         mounts: further bubblewrap options.
         pass_fds: descriptors for the monitor to inherit.
 

@@ -276,7 +276,7 @@ def _probe(backend: Backend, progress: Progress | None) -> str:
             except VmError as error:
                 return error.message
             except OSError as error:
-                # Neither is a full one, which Firecracker reports only as text.
+                # A full disk is no reason to choose emulation. Firecracker reports it only as text.
                 if error.errno == errno.EDQUOT or os.strerror(errno.ENOSPC) in str(error):
                     raise disk_full_error("test KVM") from error
                 return error.strerror or str(error)

@@ -2,6 +2,10 @@
 
 The task runs a missing import itself. The shared process then repeats it for later tasks, unless it
 may depend on a *patch*: an attribute of a library that this task had changed.
+
+`_around` runs before each import. For a library that may be shared, it reports `importing`, and
+`__exit__` later reports the `Import`. The other jobs of a batch wait while the first task imports,
+so that task reports even unshared imports. `tried` keeps a name from being reported twice.
 """
 
 from __future__ import annotations
@@ -130,7 +134,7 @@ class TaskImports:
         self._snapshot.update(with_contents=not begun.is_lazy)
 
     def _patches(self, package: str, *, is_lazy: bool) -> list[str]:
-        """Returns the changes that may concern an import. A library in use changes itself too."""
+        """Returns the patches for an import, without most private ones, which libraries make."""
         self._replaced |= self._snapshot.replaced()
         if is_lazy:
             return sorted(filter(_is_public, self._replaced))

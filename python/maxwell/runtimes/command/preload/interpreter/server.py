@@ -1,7 +1,8 @@
 """The main loop of a shared process, which imports libraries and forks tasks.
 
 Python cannot undo an import, so refusing one *spoils* this process, which then retires. Its
-successor leaves those modules out, and first *rehearses* each new import in a child.
+successor leaves those modules out, and first *rehearses* each new import in a child. `serve` waits
+for imports from the engine and for requests to fork. Only a fork returns from it, to run its task.
 """
 
 from __future__ import annotations

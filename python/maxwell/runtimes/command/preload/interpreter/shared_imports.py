@@ -1,4 +1,10 @@
-"""Keeps the imported libraries out of `sys.modules` until a task imports them itself."""
+"""Keeps the imported libraries out of `sys.modules` until a task imports them itself.
+
+The shared process calls `show_all` before it imports more, and `hide_all` before it forks. In a
+task, `reveal` runs the checks of a module's import and of those that it requires, puts their
+modules back, and repeats their effects. A package that fails a check is *discarded*, with those
+that depend on it, so that the task imports them afresh.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +39,7 @@ class Binding(NamedTuple):
     name: str
     value: object
     former: tuple[object, ...] = ()
-    """The value that it has replaced, if any."""
+    """Holds the value that the name had before, or is empty if the name is new."""
 
 
 class SharedImport:

@@ -84,7 +84,7 @@ def _free_own_modules() -> None:
     }
     _unfreeze(modules.get("__main__"))
     gc.collect()  # It also puts each file before its buffer, which must be closed later.
-    modules.update(dict.fromkeys(own))
+    modules.update(dict.fromkeys(own))  # Drops the references, so that the modules can be freed.
     gc.collect()
     modules.update({name: survivor() for name, survivor in own.items()})
 

@@ -46,7 +46,7 @@ class FreshInterpreter:
         """The modules that a task can no longer replace with its own."""
         with open("/proc/self/environ", "rb") as file:
             given = set(file.read().split(b"\0"))
-        self._startup_variables = {
+        self._startup_variables = {  # Those that the interpreter's start has set or changed.
             name: value
             for name, value in os.environb.items()
             if b"%b=%b" % (name, value) not in given

@@ -1,4 +1,9 @@
-"""Watches an import's use of files, the working directory, processes and the network."""
+"""Watches an import's use of files, the working directory, processes and the network.
+
+An import may read files that are the same for all tasks. A *probe*, which only tests whether
+another path exists, becomes a check in each fork. Other uses are refused, unless `HARMLESS` in
+`known_libraries` allows them. Audit events show most uses, and patches of `os` show the rest.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +66,7 @@ def install_audit_hook() -> None:
 
 
 class OutsideWatcher:
-    """Lets an import read the system's and the libraries' files, and look for any other."""
+    """Installs the handlers for one recording, which removes them when it finishes."""
 
     def __init__(self, recording: Recording) -> None:
         self._recording = recording

@@ -33,7 +33,9 @@ _STREAMS: Final = {1: "stdout", 2: "stderr"}
 class ProcessWatcher:
     """Defers an import's effects to each task, or refuses those that cannot be deferred.
 
-    The standard streams must be files, and stdin must not be empty, so that their use shows.
+    Output, warnings, exit and fork handlers, and changes to `sys.path` and the warning filters are
+    deferred. Threads, open files and changes to `_process_state` are refused. Any use of a standard
+    stream shows as a change of its offset, so the streams must be files, and stdin not empty.
     """
 
     def __init__(self, recording: Recording) -> None:
@@ -52,7 +54,7 @@ class ProcessWatcher:
     def _new_caller(self) -> str | None:
         """Returns the package that registers a handler, or None if an earlier import loaded it.
 
-        A module like `weakref` registers once for all its users, of which a task may have others.
+        An older module like `weakref` registers only once for all its users, so that cannot wait.
         """
         module = next(map(module_of, library_frames()), self._recording.module)
         return None if module in self._recording.older_modules else package_of(module)

@@ -32,7 +32,6 @@ class Recording:
 
     Args:
         request: what the task has reported.
-        settings: the shared process's settings.
         give_up: receives the reason for a refusal, and the modules that it applies to.
 
     Attributes:

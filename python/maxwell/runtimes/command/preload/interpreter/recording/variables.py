@@ -3,7 +3,8 @@
 A read becomes a check that the task has the same value, and a change is repeated in the task. The
 shared process lacks the values of keys, columns and what the task sets, so reading one refuses the
 import. A module that has listed all variables gets a *stand-in* instead, and is refused only if it
-uses or keeps that.
+uses or keeps the stand-in. Reads collect in `_reads`, and become checks before each change and at
+the end, so that a fork tests each value at the same point as the import read it.
 """
 
 from __future__ import annotations
