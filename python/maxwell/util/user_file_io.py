@@ -126,8 +126,6 @@ def put_file(
     """Creates or replaces a regular file without following symlinks.
 
     Args:
-        target: the destination.
-        source: the content.
         mode: permissions of a new file, before the umask. An existing file retains its own.
         secret: make the file readable only by its owner. Implies `sync`.
         sync: flush the file and its name to disk, unless it has to be overwritten in place.
@@ -177,7 +175,6 @@ def _replace(
     secret: bool,
     sync: bool,
 ) -> None:
-    """Atomically replaces a file, preserving its metadata."""
     dst = target.parent / f".maxwell-{os.getpid()}-{secrets.token_hex(4)}"
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
     descriptor = os.open(dst, flags, mode)
@@ -236,7 +233,6 @@ def _copy_metadata(descriptor: int, target: Path, original: os.stat_result) -> N
 
 
 def _write_through(path: Path, data: bytes, *, wait: bool) -> None:
-    """Writes to a special file, such as a device or FIFO."""
     flags = os.O_WRONLY | os.O_CLOEXEC | os.O_NOCTTY | (0 if wait else os.O_NONBLOCK)
     try:
         descriptor = os.open(path, flags)
