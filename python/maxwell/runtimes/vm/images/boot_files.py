@@ -97,7 +97,6 @@ def boot_files(progress: Progress | None = None) -> BootFiles:
 
 
 def require_agent() -> None:
-    """Raises MX2101 if this installation cannot run VMs."""
     from maxwell.runtimes.vm.images.tools import require_x86_64
 
     require_x86_64()

@@ -61,7 +61,6 @@ _TAR_TYPES: Final = {
 
 
 def require_layer_tools() -> None:
-    """Raises MX2101 unless `apply_layers` can work."""
     require_tools(("umoci", "mkfs.erofs"), "make a template or snapshot")
 
 

@@ -157,7 +157,6 @@ def disk_full_error(action: str) -> VmError:
 
 @contextmanager
 def translate_os_errors(action: str) -> Generator[None]:
-    """Raises MX2104 instead of an `OSError`."""
     try:
         yield
     except OSError as error:

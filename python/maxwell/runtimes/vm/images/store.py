@@ -90,7 +90,6 @@ class Image(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def label(self) -> str:
-        """The first name, or the short digest of an unnamed image."""
         return self.names[0] if self.names else self.short_digest
 
 
@@ -246,7 +245,6 @@ def try_hold(image: Image) -> ExitStack | None:
 
 
 def held(image: Image) -> ExitStack:
-    """Returns `try_hold`, or raises MX2102."""
     if (hold := try_hold(image)) is None:
         raise VmError(f"the image {image.label} has just been deleted", code="MX2102")
     return hold
