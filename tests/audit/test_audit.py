@@ -519,6 +519,12 @@ def test_incorrect_summary_field_is_detected(
     assert (audit.violation.code, says in audit.violation.message) == (code, True), audit.violation
 
 
+def test_summary_must_have_the_whole_fleet_hash(copy: Path) -> None:
+    start = summary_of(copy).fleet_hash[:8]
+    re_sign(copy, node_signer(), fleet_hash=start + bytes(24))
+    assert violation(copy)[0] == "MX1612"
+
+
 def test_directory_without_receipts_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="no receipts") as caught:
         audit_folder(tmp_path)

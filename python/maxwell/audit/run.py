@@ -233,9 +233,9 @@ def check_summary(summary: Summary, verified: VerifiedState) -> None:
         raise _incomplete(summary)
     _require(summary.batches, verified.batches, "batch count")
     _require(summary.receipts, verified.receipts, "receipt count")
-    _require(summary.last.hex()[:16], verified.last.hex()[:16], "last statement hash")
+    _require(summary.last, verified.last, "last statement hash")
     _require(summary.seed, opening.seed, "seed")
-    _require(summary.fleet_hash.hex()[:16], opening.fleet_hash.hex()[:16], "fleet hash")
+    _require(summary.fleet_hash, opening.fleet_hash, "fleet hash")
     heads = {head.process: head for head in summary.heads}
     process_ids = [head.process for head in summary.heads]
     _require(process_ids, sorted(verified.chains), "process list")
