@@ -44,12 +44,11 @@ class Inspection(msgspec.Struct, frozen=True):
 
     schema: str
     name: str
-    digest: str | None
-    """Model digest, or None if no prover is installed."""
-    profile: str | None
-    """Security profile of the commitment, or None if no prover is installed."""
-    security: int | None
-    """Proof security in bits, or None if no prover is installed."""
+    digest: str
+    profile: str
+    """Security profile of the commitment."""
+    security: int
+    """Proof security in bits."""
     openings: int | None
     """Maximum number of commitment openings, or None if weights are not hidden."""
     proofs_left: int | None
@@ -68,9 +67,9 @@ class Inspection(msgspec.Struct, frozen=True):
 
 
 def inspection(
-    network: Network, digest: str | None, header: bytes | None, openings: Openings | None
+    network: Network, digest: str, header: bytes, openings: Openings | None
 ) -> Inspection:
-    profile = None if header is None else profile_of(header)
+    profile = profile_of(header)
     model = network.proof_model
     shapes, bounds = model.shapes(), network.bounds()
     operations: list[OperationView] = []
@@ -96,8 +95,8 @@ def inspection(
         "maxwell.model-inspection/1",
         network.name,
         digest,
-        None if profile is None else str(profile),
-        None if profile is None else profile.security,
+        str(profile),
+        profile.security,
         None if openings is None else openings.total,
         None if openings is None else proofs_left(openings),
         model.input_shape,
@@ -122,7 +121,7 @@ def inspection_view(data: Inspection) -> RenderableType:
     lo, hi = data.input_range
     rows = {
         "model": data.name,
-        "digest": data.digest or "unknown: this installation has no prover",
+        "digest": data.digest,
         "profile": _profile(data),
         "input": f"{_shape(data.input_shape)}, integers {lo} to {hi}, scale {data.input_scale:.6g}",
         "output": f"{_shape(data.output_shape)}, scale {data.output_scale:.6g}",
@@ -150,7 +149,7 @@ def inspection_view(data: Inspection) -> RenderableType:
 
 def _profile(data: Inspection) -> str:
     if data.openings is None:
-        return data.profile or "unknown"
+        return data.profile
     left = format_proofs_left(data.proofs_left or 0)
     return f"{data.profile}; {left}, {data.openings} openings in total"
 
