@@ -25,10 +25,11 @@ SEED = os.environ.get("MAXWELL_TEST_SEED", "1")
 WRITE = """mkdir out; i=0
 while [ $((i += 1)) -le $0 ]; do
     echo "result $i" > out/$i || exit 1
-    [ $((i % ($0 / 10))) != 0 ] || { sync -f . && echo $i; } || exit 1
+    [ $((i % ($0 / 10))) != 0 ] || { sync -f . && sync out && echo $i; } || exit 1
 done 2> /dev/null
 sleep $1
 """
+"""`syncfs` succeeds on a file system that an error has stopped, but `fsync` does not."""
 FILES = 20_000
 LONG_S = 10 * HANG_S
 large = [pytest.mark.slow, pytest.mark.timeout(3 * LONG_S)]
