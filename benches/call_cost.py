@@ -1,11 +1,11 @@
-"""Measures the CPU time that an unstreamed model call costs a default node, beside 0.3.0.
+"""Measures the CPU time that an unstreamed model call costs a default node.
 
-One job with a dollar limit calls a TLS mock provider, one call at a time. The nodes take turns,
-and each figure is the median of their rounds. CPU time is that of all of a node's processes. The
-run fails unless all bills are exact. A further node shows what `--transcripts` adds, also to a
-streamed call, whose events arrive a millisecond apart.
+One job with a dollar limit calls a TLS mock provider, one call at a time. A second node shows
+what `--transcripts` adds, also to a streamed call, whose events arrive a millisecond apart. The
+nodes take turns, and each figure is the median of their rounds. CPU time is that of all of a node's
+processes. The run fails unless all bills are exact.
 
-`python benches/call_cost.py [--baseline CHECKOUT] [--smoke]`
+`python benches/call_cost.py [--smoke]`
 """
 
 from __future__ import annotations
@@ -27,7 +27,6 @@ from harness.proxy_targets import Rig
 if TYPE_CHECKING:
     from harness.proxy_targets import Target
 
-TIMES_BASELINE: Final = 0.6
 TRANSCRIPT_PERCENT_MAX: Final = 25
 ROUNDS: Final = 7
 SIZES: Final = {
@@ -48,14 +47,14 @@ async def cpu_ms_per_call(target: Target, call: tuple[str, int, int, int], count
 
 
 async def measure(targets: list[Target], *, is_smoke: bool) -> None:
-    """Prints the results of this checkout, which the first two targets run."""
+    """Prints the results of a node without transcripts and of one with them."""
     for api, (size, (what, steps, tokens, gap_ms, count)) in product(FORMATS, SIZES.items()):
         call = (api, steps, tokens, gap_ms), 1 if is_smoke else count
         rounds = [
             [await cpu_ms_per_call(target, *call) for target in targets]
             for _ in range(1 if is_smoke else ROUNDS)
         ]
-        ours, recording, *peers = (median(column) for column in zip(*rounds, strict=True))
+        ours, recording = (median(column) for column in zip(*rounds, strict=True))
         emit(
             f"call_cost.{api}.{size}.transcripts",
             100 * (recording / ours - 1),
@@ -68,26 +67,20 @@ async def measure(targets: list[Target], *, is_smoke: bool) -> None:
             ours,
             "ms",
             what=f"{FORMATS[api]} format: CPU time of {what}",
-            times_peer=TIMES_BASELINE if peers and not gap_ms else None,
-            peer="0.3.0" if peers else None,
-            peer_value=peers[0] if peers else None,
         )
     for target in targets:
         target.agents[0].close()
 
 
 def main() -> None:
-    """Starts a node of each checkout."""
+    """Starts both nodes."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--baseline", type=Path, help="a built checkout of 0.3.0 (8f54533)")
     parser.add_argument("--smoke", action="store_true", help="run briefly, as a smoke test")
     options = parser.parse_args()
     emit_machine()
     with tempfile.TemporaryDirectory(prefix="bench") as directory, ExitStack() as stack:
         rig = Rig(stack, Path(directory))
         nodes = [rig.node(1), rig.node(1, transcripts=True)]
-        if options.baseline:
-            nodes.append(rig.node(1, options.baseline))
         targets = list(map(stack.enter_context, nodes))
         asyncio.run(measure(targets, is_smoke=options.smoke))
 

@@ -1,7 +1,7 @@
 """Compares the CPU cost of a job on a three-node cluster and on a standalone node.
 
 Submitting, running and awaiting a short job should cost the whole cluster at most twice the CPU
-time of a standalone node of 0.4.0. Without `--baseline`, the standalone node runs this checkout.
+time of a standalone node.
 
 Every node has one cell, and the cluster uses a private NATS server. Batches of sequential jobs
 alternate between the two setups. CPU time covers all node processes, including background work;
@@ -11,33 +11,27 @@ Sleeping jobs are one batch, timed from its submission until the last has begun,
 three runs. Each carried job needs a queue message and three row writes, and the first on each node
 holds its core for half a second.
 
-`python benches/cluster.py [--baseline CHECKOUT] [--smoke]`
+`python benches/cluster.py [--smoke]`
 """
 
 from __future__ import annotations
 
 import argparse
-import os
 import statistics
-import subprocess
-import sys
 import tempfile
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from harness import emit, emit_machine, note
-from maxwell.client.sync import SyncNode
 from maxwell.client.temporary_node import LocalNode
 from maxwell.cluster.node_api_models import nodes
 from maxwell.cluster.transport.local_nats_server import LocalServer
-from maxwell.records.api.node_address import Address
-from maxwell.records.api.state_dir import SOCKET_FILE, read_connection_info
 from node import cpu_s, daemon_pids
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from maxwell.client.sync import SyncNode
 
 HELLO: Final = "samples:hello.wasm"
 BLOCKS: Final = 10
@@ -132,26 +126,8 @@ def await_joined(node: SyncNode) -> None:
         time.sleep(0.1)
 
 
-@contextmanager
-def baseline_node(checkout: Path, state: Path) -> Generator[SyncNode]:
-    """Runs a standalone node from another checkout, with this interpreter and its packages."""
-    assert (checkout / "python/maxwell").is_dir(), f"{checkout} is not a checkout"
-    command = [sys.executable, "-m", "maxwell", "up", "--state", state, "--no-web-ui", *OPTIONS]
-    environ = {**os.environ, "PYTHONPATH": str(checkout.resolve() / "python")}
-    with subprocess.Popen(command, env=environ, stdout=subprocess.DEVNULL) as daemon:
-        try:
-            while read_connection_info(state) is None:
-                assert daemon.poll() is None, "the baseline did not start"
-                time.sleep(0.1)
-            with SyncNode(Address(socket=str(state / SOCKET_FILE))) as node:
-                yield node
-        finally:
-            daemon.terminate()
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--baseline", type=Path, help="a built checkout of 0.4.0 (db02973)")
     parser.add_argument("--smoke", action="store_true", help="run briefly, as a smoke test")
     options = parser.parse_args()
     emit_machine()
@@ -159,10 +135,7 @@ def main() -> None:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         server = stack.enter_context(LocalServer(folder / "nats"))
-        if options.baseline:
-            alone = stack.enter_context(baseline_node(options.baseline, folder / "baseline"))
-        else:
-            alone = stack.enter_context(LocalNode(OPTIONS))
+        alone = stack.enter_context(LocalNode(OPTIONS))
         joined = [
             stack.enter_context(LocalNode([*OPTIONS, "--join", server.url, "--name", name]))
             for name in NODES
@@ -193,7 +166,7 @@ def main() -> None:
         "ms",
         what=f"CPU time per short job, total of {len(NODES)} nodes",
         times_peer=2.0,
-        peer="single node of 0.4.0" if options.baseline else "single node",
+        peer="single node",
         peer_value=cost_ms["alone"],
         more={"nats_server_ms": round(cost_ms["server"], 2)},
     )

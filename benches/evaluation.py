@@ -4,7 +4,7 @@
   mock. The node is killed after the batch has stopped, and again in the middle of the retry.
 - `lists`: the time and memory that a node needs to accept a long task list.
 - `limits`: the time of 150 agents with four calls each, without a total and with a soft and a hard
-  one of twice their cost. Each batch gets a new node. `--kinds hard` also runs on release 0.4.0.
+  one of twice their cost. Each batch gets a new node.
 
 `python benches/evaluation.py [CASE…] [--smoke] [--tasks N] [--steps N] [--parallel N]`
 """

@@ -54,15 +54,7 @@ _IN_NAMESPACE: Final = "MAXWELL_BENCH_HAS_MOUNTS"
 class Node:
     """A cluster node with default options. With `has_own_disk`, its state is on a small tmpfs."""
 
-    def __init__(
-        self,
-        crowd: Crowd,
-        name: str,
-        url: str,
-        *,
-        has_own_disk: bool = False,
-        maxwell: Path = MAXWELL,
-    ) -> None:
+    def __init__(self, crowd: Crowd, name: str, url: str, *, has_own_disk: bool = False) -> None:
         self._crowd, self.disk = crowd, crowd.directory / name
         self.state = self.disk / "state"
         self.disk.mkdir()
@@ -71,11 +63,10 @@ class Node:
                 ["mount", "-t", "tmpfs", f"-osize={DISK_BYTES}", name, self.disk], check=True
             )
             crowd.callback(subprocess.run, ["umount", "--lazy", self.disk], check=True)
-        self._maxwell = str(maxwell)
         options = ["--state", str(self.state), "--no-web-ui", "--join", url, "--name", name]
         with (crowd.directory / f"{name}.log").open("w") as log:
             self._process = subprocess.Popen(
-                [self._maxwell, "up", *options], env=crowd.environ, stdout=log, stderr=log
+                [MAXWELL, "up", *options], env=crowd.environ, stdout=log, stderr=log
             )
         self.pid = self._process.pid
         crowd.callback(wait_or_kill, self._process, 30)
@@ -90,7 +81,7 @@ class Node:
     def run(self, *words: str, check: bool = True) -> str:
         """Runs the command line in an empty directory, and returns its output."""
         done = subprocess.run(
-            [self._maxwell, *words],
+            [MAXWELL, *words],
             env=self._crowd.environ | {"MAXWELL_NODE": str(self.state)},
             cwd=self._crowd.directory / "carried",
             capture_output=True,

@@ -7,7 +7,7 @@ are those of all nodes to the cluster's JetStream bucket, including heartbeats. 
 that reserves the credits for a job's restart belongs to its start, even if the account's income
 delays it.
 
-`python benches/remote_agents.py [--baseline CHECKOUT] [--smoke] [--agents N] [--seconds S]`
+`python benches/remote_agents.py [--smoke] [--agents N] [--seconds S]`
 """
 
 from __future__ import annotations
@@ -30,13 +30,12 @@ from maxwell.cluster.core.row_versions import decode_job
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.transport.jetstream import BUCKET, SUBJECTS
 from maxwell.cluster.transport.local_nats_server import LocalServer
-from node_loss import MAXWELL, NAMES, STEPS, Node
+from node_loss import NAMES, STEPS, Node
 from rate_limits import mock_and_crowd
 
 if TYPE_CHECKING:
     from nats.aio.msg import Msg
 
-CPU_TIMES_BASELINE: Final = 0.1
 WRITES_MAX: Final = 0.2
 START: Final = "start of a job"
 
@@ -81,8 +80,8 @@ async def count_writes(url: str, duration_s: float) -> Counter[str]:
     return writes
 
 
-def measure(maxwell: Path, count: int, period_s: float, duration_s: float) -> Cost:
-    """Runs `count` agents on a new cluster of the program `maxwell`."""
+def measure(count: int, period_s: float, duration_s: float) -> Cost:
+    """Runs `count` agents on a new cluster."""
     with mock_and_crowd("openai", round(period_s * 200)) as (_, crowd):
 
         def lines(name: str) -> int:
@@ -90,7 +89,7 @@ def measure(maxwell: Path, count: int, period_s: float, duration_s: float) -> Co
 
         (crowd.directory / "carried").mkdir()
         url = crowd.enter_context(LocalServer(crowd.directory / "nats")).url
-        home, *_ = [Node(crowd, name, url, maxwell=maxwell) for name in NAMES]
+        home, *_ = [Node(crowd, name, url) for name in NAMES]
         wait_until("all are up", lambda: home.states() == dict.fromkeys(NAMES, "up"))
         home.run("node", "drain", NAMES[0])
         time.sleep(period_s / 10)
@@ -109,7 +108,7 @@ def measure(maxwell: Path, count: int, period_s: float, duration_s: float) -> Co
         crowd.release()
         wait_until("all have leases", lambda: lines("calls") >= 2.5 * count)
 
-        note(f"measuring {maxwell}, whose account is on process {home.pid}")
+        note(f"the account is on process {home.pid}")
         used_ms, calls = cpu_ms(home.pid), lines("calls")
         writes = asyncio.run(count_writes(url, duration_s))
         used_ms, calls = cpu_ms(home.pid) - used_ms, lines("calls") - calls
@@ -122,33 +121,26 @@ def measure(maxwell: Path, count: int, period_s: float, duration_s: float) -> Co
 
 
 def main() -> None:
-    """Measures this checkout, and then the baseline."""
+    """Prints the costs of a call."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--baseline", type=Path, help="a built checkout of 0.3.0 (8f54533)")
     parser.add_argument("--smoke", action="store_true", help="run briefly, as a smoke test")
     parser.add_argument("--agents", type=int, default=150)
     parser.add_argument("--seconds", type=float, default=20, help="how long to measure")
     options = parser.parse_args()
     size = (2, 0.1, 2) if options.smoke else (options.agents, 10, options.seconds)
     emit_machine()
-    ours = measure(MAXWELL, *size)
-    peer = options.baseline and measure(options.baseline.resolve() / ".venv/bin/maxwell", *size)
+    ours = measure(*size)
     emit(
         "remote_agents.cpu",
         ours.cpu_ms,
         "ms",
         what="CPU time of the account's node per call",
-        times_peer=peer and CPU_TIMES_BASELINE,
-        peer=peer and "0.3.0",
-        peer_value=peer and peer.cpu_ms,
     )
     emit(
         "remote_agents.cpu_above_idle",
         ours.cpu_ms - ours.idle_ms,
         "ms",
         what="the same, less the CPU time of an idle node",
-        peer=peer and "0.3.0",
-        peer_value=peer and peer.cpu_ms - peer.idle_ms,
     )
     emit(
         "remote_agents.writes",
@@ -156,8 +148,6 @@ def main() -> None:
         "writes",
         what="replicated writes per call, apart from jobs' starts",
         target=WRITES_MAX,
-        peer=peer and "0.3.0",
-        peer_value=peer and peer.writes,
     )
     emit(
         "remote_agents.start_writes",

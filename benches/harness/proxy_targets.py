@@ -118,9 +118,9 @@ def _listens(port: int) -> bool:
 
 
 @contextmanager
-def _running_node(checkout: Path, state: Path) -> Generator[int]:
-    """Runs the node of a built checkout, and yields its process ID."""
-    program = checkout.resolve() / ".venv/bin/maxwell"
+def _running_node(state: Path) -> Generator[int]:
+    """Runs a default node, and yields its process ID."""
+    program = REPOSITORY / ".venv/bin/maxwell"
     words = [program, "up", "--state", state, "--no-web-ui"]
     with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
         try:
@@ -191,9 +191,7 @@ class Rig:
                 process.terminate()
 
     @contextmanager
-    def node(
-        self, count: int, checkout: Path = REPOSITORY, *, transcripts: bool = False
-    ) -> Generator[Target]:
+    def node(self, count: int, *, transcripts: bool = False) -> Generator[Target]:
         """Starts a default node with a sleeping job for each agent, and checks its bill."""
         self._count += 1
         keys = self._directory / f"keys-{self._count}"
@@ -204,7 +202,7 @@ class Rig:
         env["MAXWELL_GATEWAY_CANCEL"] = "openai,anthropic"  # As for their own hosts.
         script = 'echo $$ $OPENAI_BASE_URL $OPENAI_API_KEY > "$0"; exec sleep 3600'
         state = self._directory / f"state-{self._count}"
-        with _running_node(checkout, state) as pid, maxwell.connect_sync(state) as node:
+        with _running_node(state) as pid, maxwell.connect_sync(state) as node:
 
             def grow_to(total: int) -> None:
                 paths = [keys / str(number) for number in range(len(target.agents), total)]
