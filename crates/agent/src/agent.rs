@@ -1,4 +1,9 @@
 //! The event loop of the guest's init process, which serves the host's frames (see `frame`).
+//!
+//! The agent starts *quiescent*: it only handles frames, until WAKE. The host then describes the
+//! command with ARGUMENT, VARIABLE, USER and START, and sends the job's files on the `FILES`
+//! stream. `FileWorker` mounts them, after which `check_children` starts the command and finally
+//! reports EXITED. QUIESCE freezes the command for a snapshot, until the next WAKE.
 
 use std::convert::Infallible;
 use std::io;

@@ -1,4 +1,8 @@
 //! Starts the command in a cgroup, signals it, and ends the processes that outlive it.
+//!
+//! The order of calls is `configure`, `start`, and then `reap` whenever a child may have exited.
+//! The main process's exit sets `exit`. Any *orphans*, the processes that remain, then get SIGTERM
+//! and later SIGKILL. When none is left, `reap` clears `pid` and the exit is reported.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
@@ -252,7 +256,6 @@ impl Command {
     }
 }
 
-/// Returns the payload of an EXITED frame.
 pub(crate) fn exit_payload(status: i32, orphan_count: usize, was_oom_killed: bool) -> Vec<u8> {
     let counts = [status.to_le_bytes(), frame::length_field(orphan_count)];
     [counts.as_flattened(), &[was_oom_killed.into()]].concat()

@@ -6,7 +6,11 @@
 //!
 //! The server of a *detached* command outlives its first connection. Later ones arrive through
 //! other servers, which only relay them. Each *follows* the output, *sends* one piece of input, or
-//! asks for a description. `has_reported` is set once the clients have been told of the exit.
+//! asks for a description.
+//!
+//! Frames fill in `launch` until START creates `process`. When that exits, `advance` sets
+//! `exited_at`, and waits for the rest of the output and for any news of an OOM kill, which a
+//! supervisor sends as SIGURG. It then tells the clients of the exit, and sets `has_reported`.
 
 mod backlog;
 mod client;

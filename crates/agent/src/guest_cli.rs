@@ -68,7 +68,6 @@ const SUBCOMMANDS: [Subcommand; 8] = [
         positional_max: 0, call: status, render: text::status },
 ];
 
-/// Runs `maxwell` with the arguments that follow the program's name.
 pub(crate) fn main(args: &[OsString]) -> ExitCode {
     let (message, code, hint, status) = match run(args) {
         Ok(status) => return ExitCode::from(status),

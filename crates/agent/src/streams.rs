@@ -2,6 +2,11 @@
 //!
 //! A *window* is how much may be sent before the receiver returns *credit* for it. That keeps a
 //! stalled stream from blocking the others, or from delaying a signal.
+//!
+//! A `Stream` joins a local `file` to the host. While `is_reading`, it sends the file's data as far
+//! as `credit` allows. While `is_writing`, it writes the host's data from `pending` to the file.
+//! EOF ends the sender's own data, and RESET refuses the other side's. When both directions have
+//! ended, the stream is removed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;

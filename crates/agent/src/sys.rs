@@ -56,7 +56,6 @@ pub(crate) fn set_nonblocking(fd: impl AsFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Accepts a connection in non-blocking mode.
 pub(crate) fn accept(listener: impl AsFd) -> io::Result<File> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     Ok(accept4(listener, flags)?.into())

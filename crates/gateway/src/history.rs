@@ -2,6 +2,10 @@
 //!
 //! The gateway bounds a call's cost by the request's size as compact JSON. It decodes only messages
 //! that may affect the cost in another way, which certain `words` reveal, or whose size is unclear.
+//!
+//! `Scanner` validates the JSON in one pass, and each of its methods returns `None` to give up. A
+//! message's compact size is its length minus `excess_bytes`. *Complexity* estimates the work of
+//! decoding, by counting containers, keys and commas.
 
 use std::ops::Range;
 

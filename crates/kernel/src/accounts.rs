@@ -17,7 +17,6 @@ pub struct Account {
     /// The remaining runnable processes. Separate from `head` so that the common single-process
     /// account needs no tree.
     others: BTreeSet<(u64, usize)>,
-    /// Total spendable credits of the queued processes.
     spendable: u64,
     /// The factor by which the auction multiplies this account's bids, in ppm. The engine sets it.
     pub quality_ppm: u64,

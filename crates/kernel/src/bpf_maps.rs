@@ -2,6 +2,10 @@
 //!
 //! Word offsets follow `python/maxwell/engine/kernel/bpf/maps.h`. That file names the writer
 //! of each word: the loader, the job's cell or the BPF program.
+//!
+//! The modules `settings`, `job` and `core` name the words of the global map, of a job's *slot* and
+//! of a CPU's entry. A slot is used in the order `register`, `set_quote` and `set_allowance`, then
+//! `release`. A *quote* is a job's bid, and a *system task* is one that runs without bidding.
 
 use std::os::fd::RawFd;
 use std::sync::atomic::AtomicU64;

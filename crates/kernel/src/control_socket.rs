@@ -11,9 +11,7 @@ use rustix::time::Timespec;
 
 use crate::error::{KernelError, Result};
 
-/// Maximum size of an incoming frame, in bytes.
 const FRAME_BYTES_MAX: usize = 64 << 20;
-/// Bytes read from the socket at once.
 const READ_BYTES: usize = 64 << 10;
 /// Send backlog above which guest events stay in their per-process queues, in bytes.
 pub const BACKLOG_BYTES_MAX: usize = 8 << 20;

@@ -2,7 +2,8 @@
 //!
 //! The store starts with 2^62 fuel and yields after every quantum. Wasmtime invokes the hook around
 //! each host call and yield. The hook records consumed fuel, charges fuel for host calls and
-//! terminates a killed guest before it executes another instruction.
+//! terminates a killed guest before it executes another instruction. Under *timed* metering, `code`
+//! is set and `quantum_fuel` is 0: there is no fuel, and `TimedHook` replaces `hook`.
 //!
 //! Dropping a guest's future would free its memory before the cell could calculate the erasure tax.
 //! Instead, the cell resumes the guest with an error from the store's call hook. The guest unwinds
@@ -40,7 +41,6 @@ use crate::wasmtime_config::TABLE_ELEMENTS_MAX;
 
 /// Fuel a store starts with; at 100 units a nanosecond it lasts for about 1.5 years of CPU time.
 pub const STORE_FUEL: u64 = 1 << 62;
-/// Bytes of a table element on the host.
 const TABLE_ELEMENT_BYTES: u64 = 8;
 const PAGE: u64 = memory_pages::PAGE_BYTES as u64;
 /// Start of the guests' wall clock in virtual time: 2026-01-01T00:00:00Z.
@@ -98,6 +98,7 @@ pub struct GuestState {
     quantum_start: u64,
     /// The fuel after which Wasmtime next yields: what remained of the quantum when it was set.
     interval: u64,
+    /// The value of `GuestShared::generation` at the start of this quantum.
     generation_seen: u64,
     /// Fuel that host calls have cost, and that the hook has yet to take from the store.
     host_fuel: u64,
@@ -113,11 +114,9 @@ pub struct GuestState {
     freed_counter: Option<Global>,
     /// Address range of the initial memory data, which can be nonzero without having been written.
     image: Range<u64>,
-    /// Fuel the store begins with.
     pub(crate) store_fuel: u64,
     /// Number of host calls after which the guest is killed. Used for measurements.
     pub(crate) calls_max: u64,
-    /// Whether to hash the guest's memory on exit.
     pub(crate) digest_memory: bool,
     /// Limits and prices for outbound requests. `None` denies all requests.
     pub(crate) request_terms: Option<RequestPolicy>,
@@ -357,6 +356,8 @@ impl ResourceLimiter for GuestState {
     }
 }
 
+/// Call hook for fuel metering. On entry to the host, it records the fuel used so far. On return,
+/// it deducts `host_fuel`, and makes Wasmtime yield when the rest of the quantum is spent.
 #[allow(clippy::needless_pass_by_value)]
 fn hook(mut context: StoreContextMut<'_, GuestState>, call: CallHook) -> wasmtime::Result<()> {
     if context.data().quantum_fuel == 0 {
@@ -402,7 +403,6 @@ fn hook(mut context: StoreContextMut<'_, GuestState>, call: CallHook) -> wasmtim
     Ok(())
 }
 
-/// Reads the counter of freed bytes.
 fn record_freed(context: &mut StoreContextMut<'_, GuestState>) {
     if let Some(counter) = context.data().freed_counter {
         let freed = counter.get(&mut *context).i64().unwrap_or(0);

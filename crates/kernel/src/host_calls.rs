@@ -24,7 +24,6 @@ use crate::wasi::{self, WasiView};
 pub const MODULES: [&str; 2] = ["wasi_snapshot_preview1", MAXWELL];
 const MAXWELL: &str = "maxwell";
 
-/// Granularity of `discard`, in bytes.
 const DISCARD_PAGE: usize = crate::memory_pages::PAGE_BYTES;
 
 /// Maximum bytes cleared per `discard` call, equal to the transfer limit of other host calls.

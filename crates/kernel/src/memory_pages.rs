@@ -39,7 +39,6 @@ struct Residency {
 }
 
 impl Residency {
-    /// Replaces the entries with those of `chunk`.
     fn read(&mut self, pagemap: Option<&Pagemap>, chunk: &[u8]) {
         self.host_page_shift = pagemap.and_then(|map| {
             let (start, size) = (chunk.as_ptr().addr(), map.host_page_bytes);

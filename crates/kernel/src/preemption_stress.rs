@@ -169,7 +169,6 @@ impl StressRunner {
         }
     }
 
-    /// Runs a guest to completion in short slices.
     fn run_to_completion(&mut self) -> Result<(String, Vec<u8>)> {
         let mut guest = self.guest()?;
         let mut output = Vec::new();

@@ -13,6 +13,10 @@
 //!
 //! The *parent* is the engine's process, which reads each process's balance from a *slot* in shared
 //! memory. *Steal time* is the part of a slice in which the thread did not run; it is not billed.
+//!
+//! The submodules add methods to `Cell`. In all of them, `index` is a position in `processes`. Each
+//! account has one bid, which `refresh_bid` computes for the *head* of its run queue. `lifecycle`
+//! queues processes, `slice` runs and bills the winning account's head, and `exit` ends a process.
 
 mod core_market;
 mod core_placement;
@@ -71,7 +75,6 @@ const CONTROL_POLL_NS: u64 = 1_000_000;
 /// Stale timers (24 bytes each) are not purged until the wheel holds at least this many timers.
 const TIMERS_MIN: usize = 4_096;
 
-/// Values of `Timer::kind`.
 mod timer_kind {
     pub(super) const WAKE: u8 = 0;
     pub(super) const RENT: u8 = 1;
@@ -93,7 +96,7 @@ pub struct Cell {
     /// Cache of prediction streams shared between processes, keyed by path and alphabet.
     stream_cache: HashMap<(PathBuf, Vec<u8>), Arc<SymbolStream>>,
     auction: Auction,
-    /// Set while the BPF scheduler is attached.
+    /// Set if the node has loaded the BPF scheduler, even while Linux has ejected it.
     kernel: Option<KernelScheduler>,
     accounts: Vec<Account>,
     account_index: HashMap<u64, usize>,
@@ -134,7 +137,6 @@ pub struct Cell {
     expired: Vec<Timer>,
 }
 
-/// Cumulative counters since the cell started.
 #[derive(Clone, Copy, Debug, Default)]
 struct Totals {
     startup_cpu_ns: u64,
@@ -344,6 +346,7 @@ impl Cell {
                 self.idle_wait();
                 continue;
             }
+            // The loop repeats until the guests have won the core from any commands.
             let decision = if self.auction.racing_len() == 0 {
                 None
             } else if self.has_kernel_scheduler() {

@@ -22,7 +22,6 @@ const HEADER_WORDS: usize = 64;
 const RECORD_WORDS: usize = 39;
 /// Words of a slot: the sequence number, then two records, padded to cache lines.
 const SLOT_WORDS: usize = 80;
-/// Header offset of the node's cluster lease, in words.
 const LEASE_WORD: usize = 3;
 /// Offset of a job's lease epoch within its slot, in words.
 const EPOCH_WORD: usize = SLOT_WORDS - 1;
@@ -242,7 +241,6 @@ impl Slots {
         self.map.word(index)
     }
 
-    /// Prefetches `slot` into the CPU cache.
     pub(crate) fn prefetch(&self, slot: usize) {
         if slot < self.capacity {
             let base = HEADER_WORDS + slot * SLOT_WORDS;

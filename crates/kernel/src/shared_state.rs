@@ -32,7 +32,6 @@ pub const TRANSFERS_MAX: usize = 1_024;
 pub struct CellShared {
     /// The cell's clock at the start of the current slice, ns.
     now_ns: AtomicU64,
-    /// Mean price of the last epoch, ppm.
     price_ppm: AtomicU64,
     /// Femtoseconds of virtual time per fuel when time is virtual.
     virtual_fs_per_fuel: Option<u64>,
@@ -209,7 +208,6 @@ impl GuestShared {
         billing.tax_unpaid == 0
     }
 
-    /// Locks the bitmap of discarded pages.
     pub(crate) fn discarded_pages(&self) -> MutexGuard<'_, DiscardedPages> {
         self.discarded_pages.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -230,7 +228,8 @@ impl BillingState {
         self.rent_unpaid == 0 || self.overrun_uj.is_some()
     }
 
-    /// Pays for a tree's energy. An allowed overrun is used before the pause reserve.
+    /// Pays for a tree's energy. While an overrun is allowed, the pause reserve is set aside first.
+    /// What the rest of the purse cannot pay is then deducted from the overrun instead.
     pub fn pay_tree_energy(&mut self, uj: u64, price_ppm: u64) -> SliceBill {
         let Some(overrun_uj @ 1..) = self.overrun_uj else {
             return self.purse.close_escrow(uj, price_ppm);

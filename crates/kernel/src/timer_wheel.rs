@@ -119,7 +119,8 @@ impl TimerWheel {
         self.next_ns = self.next_expiry_ns();
     }
 
-    /// Advances to the next occupied tick, or to `target` if earlier, and cascades its timers.
+    /// Advances to the next occupied tick, or to `target` if earlier. The timers of each slot that
+    /// starts there *cascade*: they are placed again, on a lower level or in `due`.
     fn step(&mut self, target: u64) {
         let next = self.next_boundary().min(target);
         self.now_tick = next;

@@ -2,6 +2,11 @@
 //!
 //! Rates have no lower limit, because clamping them would let a winner's bid affect its own price.
 //! Virtual time has 96 bits, because 64 would make prices inaccurate among a million bidders.
+//!
+//! A bidder *races* while it is awake and bids at least its floor. It is then counted in
+//! `histogram`, and is either in `heap` or, if its key would be too far ahead to represent, in
+//! `far`. Changes to a bidder go through `update_bidder`, which keeps all three in step. Keys are
+//! measured against the *anchor* in `scale`, so `rescale` recomputes them when a rate exceeds it.
 
 mod decide;
 #[cfg(test)]
@@ -97,7 +102,6 @@ pub struct Auction {
     far_since: u128,
     histogram: RateHistogram,
     bidders: Vec<Bidder>,
-    /// Each bidder's submitted bid and quality.
     requests: Vec<BidRequest>,
     free: Vec<u32>,
     /// Reusable output buffer for the slow path of `decide`.
@@ -447,7 +451,6 @@ impl Auction {
         self.scale.depth(self.bidders[index as usize].log_rate(self.temperature_log2))
     }
 
-    /// Returns a racing bidder's residual at the current virtual time.
     #[inline(always)]
     fn residual_now(&self, index: u32) -> u64 {
         self.bidders[index as usize].clock.residual_at(self.now, self.depth(index))
@@ -522,7 +525,6 @@ impl Auction {
         (age.wrapping_add(delay) <= HORIZON).then(|| self.now.wrapping_add(delay))
     }
 
-    /// Removes a racing bidder from the heap or the far set.
     fn dequeue(&mut self, index: u32) {
         if self.heap.contains(index) {
             self.heap.remove(index);
@@ -576,7 +578,6 @@ impl Auction {
         self.promote_far_bidders();
     }
 
-    /// Advances every far bidder's clock to the current virtual time.
     fn advance_far_clocks(&mut self) {
         for position in 0..self.far.len() {
             let index = self.far.members()[position];

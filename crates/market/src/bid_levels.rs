@@ -6,7 +6,6 @@
 
 use crate::fixed_point::low64;
 
-/// Levels in one octave of bid.
 pub(crate) const LEVELS_PER_OCTAVE: u32 = 64;
 
 /// ceil(2^(63 + i/64)), checked by exact integer arithmetic in `tests/market`.

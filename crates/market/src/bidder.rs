@@ -21,7 +21,6 @@ impl BidderId {
     }
 }
 
-/// A quality of one, ppm.
 pub(crate) const QUALITY_PPM_ONE: u64 = 1_000_000;
 
 /// The bid cap as a multiple of the reserve; see [`QuantizedBid`].
@@ -116,7 +115,6 @@ impl Clock {
     }
 }
 
-/// A bidder. One cache line.
 #[derive(Clone, Debug)]
 #[repr(align(64))]
 pub(crate) struct Bidder {
@@ -201,7 +199,6 @@ impl Bidder {
         self.state &= !PRESENT;
     }
 
-    /// Whether the bidder may race.
     #[inline(always)]
     pub(crate) const fn is_eligible(&self) -> bool {
         self.is_awake() && self.effective_ppm > 0
@@ -213,7 +210,6 @@ impl Bidder {
         self.set_bid(QuantizedBid::new(request.bid_ppm, self.floor_ppm, prices.reserve_ppm));
     }
 
-    /// Updates the score and effective bid.
     #[inline(always)]
     pub(crate) fn set_bid(&mut self, quantized: QuantizedBid) {
         let level = if quantized.meets_floor() { quantized.level } else { 0 };
@@ -230,7 +226,6 @@ pub(crate) struct BidRequest {
 }
 
 impl BidRequest {
-    /// No bid, and a quality of one.
     pub(crate) const NONE: Self = Self { bid_ppm: 0, quality_ppm: QUALITY_PPM_ONE };
 }
 

@@ -21,7 +21,6 @@ const ABSENT: u32 = u32::MAX;
 /// The key and index of a racing bidder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Node {
-    /// The tick of the key.
     ticks: u64,
     /// The fraction of a tick (upper half), and the bidder.
     tail: u64,
@@ -56,11 +55,9 @@ impl Node {
     }
 }
 
-/// Marks a path as unlikely.
 #[cold]
 const fn cold() {}
 
-/// Whether tick `a` comes before tick `b`.
 #[inline(always)]
 const fn tick_precedes(a: u64, b: u64) -> bool {
     a.wrapping_sub(b).cast_signed() < 0
@@ -115,7 +112,6 @@ impl RaceHeap {
         least_child(&self.lines, self.end, ROOT)
     }
 
-    /// The node of a bidder in the heap.
     #[cfg(test)]
     pub(crate) fn node_of(&self, index: u32) -> Option<Node> {
         let slot = self.positions[index as usize];
@@ -143,7 +139,6 @@ impl RaceHeap {
         }
     }
 
-    /// Changes the key of a bidder in the heap.
     #[inline]
     pub(crate) fn update(&mut self, node: Node) {
         let slot = self.positions[node.index() as usize];

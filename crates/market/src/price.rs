@@ -9,7 +9,6 @@ use crate::bid_levels::{LEVELS_PER_OCTAVE, STEP};
 use crate::fixed_point::{low64, mul_high, root};
 use crate::tick_scale::POWER;
 
-/// Inputs for computing a critical price from heap keys.
 pub(crate) struct KeyPriceInputs {
     /// Virtual time from the start of the decision to the winner's key.
     pub(crate) won: u128,
@@ -67,7 +66,6 @@ pub(crate) fn critical_price_from_residuals(residuals: &ResidualPriceInputs) -> 
     price_from_level(level, mantissa)
 }
 
-/// Inputs for computing a critical price from residuals.
 pub(crate) struct ResidualPriceInputs {
     /// The winner's residual when the decision began.
     pub(crate) won: u64,

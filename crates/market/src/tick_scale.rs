@@ -6,15 +6,16 @@
 //! most 2^93 sub-ticks = 2^61 ticks ahead of virtual time, which makes wrapping comparison safe.
 //! Since `e` < 2^5.5, this range covers all rates down to 35 octaves below the anchor (*shallow*
 //! rates), and lower rates with small residuals. Other bidders are stored in [`crate::heap_overflow_set`].
+//!
+//! A `distance` is a span of virtual time in the format of a key, with 32 bits below the sub-tick.
+//! `delay` turns a residual into a distance, and `consumed` is its inverse. The *horizon* is the
+//! greatest distance that a key can hold. The anchor moves in *buckets* of four octaves.
 
 use crate::bid_levels::STEP;
 use crate::fixed_point::{LN_BITS, low64, mul_high};
 
-/// Units of `x` in an octave of rate.
 const X_PER_OCTAVE: u32 = 64;
-/// Octaves in one bucket of the anchor.
 const OCTAVES_PER_BUCKET: u32 = 4;
-/// Units of `x` in one bucket.
 const X_PER_BUCKET: u32 = X_PER_OCTAVE * OCTAVES_PER_BUCKET;
 /// Rates less than this many octaves under the anchor always expire before the horizon:
 /// 2^5.48 * 2^35 * 2^(52 + 32) < 2^124.5.
@@ -35,7 +36,6 @@ pub(crate) const fn bucket(x: u32) -> u32 {
     x / X_PER_BUCKET
 }
 
-/// The anchor of the tick scale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TickScale {
     /// The anchor in units of x; a multiple of a bucket.

@@ -25,7 +25,6 @@ pub(crate) struct Claim<E, V> {
 pub(crate) enum Group<E> {
     /// Claims that share a column part, on blocks spanning at least one row.
     Large {
-        /// The column part.
         columns: Vec<E>,
         /// Indices of the claims.
         claims: Vec<usize>,

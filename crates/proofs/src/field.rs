@@ -213,7 +213,6 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(4000))]
-        /// Compares with 128-bit modular arithmetic.
         #[test]
         fn matches_u128_modular_arithmetic(a in element(), b in element(), wide in any::<u128>()) {
             let (x, y) = (u128::from(a.to_u64()), u128::from(b.to_u64()));

@@ -3,6 +3,10 @@
 //! Digests match [`blake3::keyed_hash`]. BLAKE3's vectorised compression function is applied to the
 //! same chunk of many messages instead of many chunks of one message (BLAKE3 specification, 2021,
 //! §2.1, §2.4, §5.3).
+//!
+//! BLAKE3 cuts a message into *chunks* of 1,024 bytes, each of 16 *blocks*. `chunks` compresses a
+//! chunk to a *chaining value*, and `tree` merges those in pairs. The last compression of a message
+//! needs the flag `ROOT`, so the parameter `root` is that flag for the last step, and otherwise 0.
 
 use blake3::platform::Platform;
 use blake3::{BLOCK_LEN, CHUNK_LEN, IncrementCounter};
@@ -137,7 +141,6 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Compares with `blake3::keyed_hash` on each message.
         #[test]
         fn batch_matches_individual_hashes(key: [u8; 32], width in 0_usize..8000, count in 0_usize..40, seed: u64) {
             let mut messages = vec![0; width * count];

@@ -171,12 +171,10 @@ impl Header {
         self.profile
     }
 
-    /// The matrix of the weight commitment.
     pub(crate) fn weight_matrix(&self) -> MatrixLayout {
         weight_matrix(&self.architecture, self.profile.security())
     }
 
-    /// Returns the matrix layout of the witness commitment.
     pub(crate) fn witness_matrix(&self, batch: usize) -> MatrixLayout {
         let columns = commitment_layout::columns(&self.architecture, batch);
         let blocks: Vec<_> = columns.iter().map(|(_, block)| *block).collect();
@@ -184,7 +182,6 @@ impl Header {
     }
 }
 
-/// The matrix of the weight commitment of an architecture.
 pub(crate) fn weight_matrix(architecture: &Architecture, security: Security) -> MatrixLayout {
     let blocks = commitment_layout::weight_blocks(architecture);
     MatrixLayout::new(security, &blocks.iter().map(|(_, block)| *block).collect::<Vec<_>>())
@@ -231,7 +228,6 @@ impl Statement<'_> {
         Ok(())
     }
 
-    /// The transcript of a statement about a hidden input.
     pub(crate) fn hidden_transcript(&self, digest: &Digest, input: &Digest) -> Transcript {
         let mut transcript = self.transcript(digest);
         transcript.absorb("hidden input", input);

@@ -1,4 +1,6 @@
 //! Parameters of hiding proofs. Prover and verifier derive them from the header and batch size.
+//! `weight_matrix` or `packed_matrix` fixes the weights' code and the query count. `PadLayout`
+//! counts one proof's pads, and `HidingParams` fits the witness's matrix to both.
 //!
 //! - A *pad* is a committed random element that is added to one element of a prover message. The
 //!   verifier's equations then become linear in the pads, and one *linear test* proves them all.
@@ -226,6 +228,10 @@ impl HidingParams {
     }
 
     /// Chooses the widths of witness rows and pad rows that minimise proof size plus encoding work.
+    ///
+    /// `tested` bounds the length of the linear test's polynomial, and `deeper` is the number of
+    /// levels that the external masks add to a Merkle path. Without an external commitment, the
+    /// query count is that of a code of rate 1/8.
     fn optimize(
         security: Security,
         blocks: &[Block],
@@ -283,7 +289,6 @@ impl HidingParams {
         self.pad_columns() + self.columns.message - 1
     }
 
-    /// Returns the number of values per pad row.
     pub(crate) fn pad_columns(&self) -> usize {
         1 << self.log_pad_columns
     }
@@ -296,7 +301,6 @@ impl HidingParams {
         self.columns.rows + self.mask_rows() + test_rows(self.security.degree())
     }
 
-    /// Returns the number of rows that mask one row combination.
     pub(crate) fn mask_rows(&self) -> usize {
         mask_rows(self.security.degree())
     }

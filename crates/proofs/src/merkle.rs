@@ -70,7 +70,6 @@ impl ChunkedLeaves {
     }
 }
 
-/// Hashes adjacent pairs into their parent nodes.
 fn nodes(pairs: &[Digest]) -> Vec<Digest> {
     hash::keyed(NODE, pairs.as_flattened(), pairs.len() / 2)
 }

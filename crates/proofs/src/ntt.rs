@@ -2,6 +2,11 @@
 //!
 //! Decimation in frequency, natural order in, bit-reversed order out. The code's positions are counted in
 //! that output order; [`Domain::point`] says which field element a position stands for.
+//!
+//! A transform has `log_size` *layers*. Each splits every block in half and applies a *butterfly*,
+//! `(a, b) ← (a + b, (a − b)·w)`, to the two halves, where the *twiddle* `w` is a power of the root
+//! of unity ω. The halves are then independent, so `evaluate_at` can skip those that it does not
+//! need. Only the first `filled` coefficients may be non-zero, which spares the early layers work.
 
 use std::sync::{Arc, OnceLock};
 

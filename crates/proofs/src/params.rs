@@ -70,7 +70,6 @@ impl Security {
         }
     }
 
-    /// Returns the encoded size of a challenge field element.
     pub(crate) const fn element_bytes(self) -> usize {
         8 * self.degree()
     }
@@ -223,7 +222,6 @@ mod tests {
         assert_eq!(queries(Security::Bits128, 1, 8), 157); // 130 / log2(16/9) = 156.6
     }
 
-    /// Compares the binary search with one multiplication per query.
     #[test]
     fn query_counts_match_linear_search() {
         let rates = (6..=20).flat_map(|log| (0..200).map(move |i| (1_usize << log, i)));

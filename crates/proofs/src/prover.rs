@@ -309,6 +309,8 @@ impl Prepared {
         let columns = commitment_layout::all_columns(architecture, batch, hides_input);
         let folding = channel.challenge(); // `lookup_leaves.rs` explains both challenges.
         let alpha = channel.challenge();
+        // One lookup argument covers all operations, and ends at a random `point`. Each block of
+        // the witness is claimed at a prefix of that point, where its operation's proof starts.
         let (level, depth) = lookup_leaves::level(architecture, trace, batch, folding, alpha);
         let point = gkr::Tree::default().prove(channel, &level, depth);
         let mut column_claims: Vec<Claim<E, E>> = Vec::with_capacity(columns.len());

@@ -4,7 +4,9 @@
 //! dispatches at run time, so one build runs everywhere. Results must match [`crate::field`], which
 //! is checked by the tests and by the `scalar` feature, which disables SIMD.
 //!
-//! A function that a kernel calls must be inlined, or it is not vectorised.
+//! A *kernel* is a struct that holds one loop's arguments and implements `WithSimd`; `run` executes
+//! it. A *word* is a field element as a `u64`, which is *canonical* if it is below the modulus p. A
+//! function that a kernel calls must be inlined, or it is not vectorised.
 
 #![allow(
     clippy::cast_possible_truncation,
@@ -40,7 +42,6 @@ pub(crate) fn arch() -> Arch {
     *ARCH
 }
 
-/// Runs a kernel with that instruction set.
 pub(crate) fn run<W: WithSimd>(work: W) -> W::Output {
     arch().dispatch(work)
 }
@@ -91,24 +92,20 @@ fn widen(value: i16) -> u64 {
     i64::from(value).cast_unsigned().wrapping_add(if value < 0 { MODULUS } else { 0 })
 }
 
-/// Number of SIMD lanes.
 pub(crate) const WIDTH: usize = 8;
 /// One base-field word per SIMD lane.
 pub(crate) type Words = [u64; WIDTH];
 
-/// a + b mod p in each lane.
 #[inline(always)]
 pub(crate) fn add_words(a: Words, b: Words) -> Words {
     zip_lanes(a, b, add)
 }
 
-/// a − b mod p in each lane.
 #[inline(always)]
 pub(crate) fn subtract_words(a: Words, b: Words) -> Words {
     zip_lanes(a, b, subtract)
 }
 
-/// a·b mod p in each lane.
 #[inline(always)]
 pub(crate) fn multiply_words(a: Words, b: Words) -> Words {
     zip_lanes(a, b, multiply)
@@ -352,7 +349,6 @@ fn butterfly(a: u64, b: u64) -> [u64; 2] {
 
 /// An NTT layer whose upper half is zero: `b ← a·w`.
 pub(crate) struct ZeroPaddedButterflies<'a> {
-    /// Lower half.
     pub(crate) low: &'a [F],
     /// Upper half, written where the lower one has values.
     pub(crate) high: &'a mut [F],

@@ -83,7 +83,6 @@ fn verify_in<E: Extension>(
     }
 }
 
-/// Verifies a non-hiding proof.
 fn verify_plain<E: Extension>(
     header: &Header,
     statement: &Statement<'_>,

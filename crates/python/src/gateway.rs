@@ -76,6 +76,7 @@ pub(crate) struct TextRelay {
     client: Option<RawFd>,
     digest: Py<PyAny>,
     is_chunked: bool,
+    /// The gaps' contents in the forwarded events, which `flush` gives `digest` as one event.
     undigested: Vec<Vec<u8>>,
     heard_at: Instant,
     #[pyo3(get)]

@@ -19,7 +19,6 @@ thread_local! {
     static BUFFER: std::cell::RefCell<Vec<u8>> = vec![0; READ_BYTES].into();
 }
 
-/// Borrows a descriptor that a Python object owns.
 #[allow(unsafe_code)]
 pub(crate) fn borrow_descriptor(descriptor: &RawFd) -> BorrowedFd<'_> {
     // SAFETY: `_native.pyi` requires the owner to keep it open while it is in use.
@@ -98,7 +97,8 @@ impl TlsReader {
     }
 }
 
-/// Reads one socket. The steps are separate so that a round can take each for all sockets in turn.
+/// Reads one socket in three steps: `receive`, `decrypt`, and `forward` to the job through the
+/// `relay`. They are separate so that `StreamRounds` can take each step for all sockets in turn.
 #[pyclass(module = "maxwell._native")]
 pub(crate) struct SocketReader {
     pub(crate) descriptor: RawFd,

@@ -99,7 +99,6 @@ impl Cgroup {
         Some(counter(&read(self.accounting.join("cpu.stat"))?, "usage_usec")? * 1_000)
     }
 
-    /// Freezes or thaws the cgroup, if a freezer is available.
     pub(crate) fn freeze(&self, frozen: bool) {
         let Some(freezer) = &self.freezer else { return };
         let _ = match self.version {

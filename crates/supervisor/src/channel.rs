@@ -12,7 +12,6 @@ use crate::protocol::{Field, Request, Settings, encode_report};
 use crate::sockets;
 use crate::sys;
 
-/// The size of the largest packet in either direction.
 pub(crate) const PACKET_BYTES_MAX: usize = 64 << 10;
 /// The size of the largest message that fits in a packet.
 pub(crate) const REPORT_BYTES_MAX: usize = PACKET_BYTES_MAX - HEADER_BYTES;

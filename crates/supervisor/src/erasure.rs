@@ -39,7 +39,9 @@ pub(crate) enum Method {
     Resident { is_counting: bool },
 }
 
-/// Accumulates a tree's erasure. By page faults, each allocated byte counts as freed or as held.
+/// Accumulates a tree's erasure: `update` takes each sample, and `finish` the exit. By page faults,
+/// `update` keeps `freed_bytes + held_bytes` equal to `allocated_bytes`. For example, a tree that
+/// has faulted in 100 MiB and now holds 30 MiB has freed 70 MiB, and its exit releases the rest.
 #[derive(Default)]
 pub(crate) struct ErasureMeter {
     pub(crate) method: Method,
@@ -64,7 +66,6 @@ impl ErasureMeter {
         self.reaped_peak_bytes = self.reaped_peak_bytes.max(usage.peak_bytes);
     }
 
-    /// Records a sample of the running tree.
     pub(crate) fn update(&mut self, sample: MemorySample) {
         match self.method {
             Method::PageFaults => {

@@ -104,7 +104,6 @@ impl Server<'_> {
         }
     }
 
-    /// Runs a supervisor in the forked child.
     fn supervise(
         &mut self,
         socket: OwnedFd,

@@ -1,4 +1,8 @@
 //! Forks the supervisor's child, which sets up its signals and limits and then executes the command.
+//!
+//! The start has two steps. `Launch::fork` returns once the child has entered its cgroup and set
+//! its limits. The child then waits until `Child::start` lets it execute. If a shared process has
+//! forked the child already, `Launch::adopt` takes the place of `fork`.
 
 use std::convert::Infallible;
 use std::ffi::{CStr, CString, OsStr, OsString};
@@ -70,7 +74,6 @@ pub(crate) struct Launch<'a> {
 }
 
 impl Launch<'_> {
-    /// Forks the child, and waits for its setup.
     pub(crate) fn fork(&self) -> io::Result<Child> {
         let unified = self.cgroup.and_then(Cgroup::unified).and_then(|path| File::open(path).ok());
         // Old kernels and some containers reject a fork into a cgroup, and some kernels kill the child.

@@ -1,4 +1,9 @@
 //! Decides how long a supervisor waits between samples, as a function of their cost.
+//!
+//! A supervisor that enforces limits aims to sample for at most 1 % of the time. A *passive* one,
+//! which leaves the limits to a cell and the kernel, samples in proportion to its job's CPU time.
+//! If a sample costs 0.2 ms, a busy job is sampled every 120 ms, and one that uses a tenth of a
+//! core (a `dilution` of 10) every 1.2 s. Either kind samples sooner when a CPU time limit is near.
 
 const MS: u64 = 1_000_000;
 /// The sampling interval of a busy command that is far from its CPU time limit.

@@ -18,7 +18,6 @@ const LINKS_OF_ONE_THREAD: u64 = 3;
 static LISTS_CHILDREN: LazyLock<bool> =
     LazyLock::new(|| Path::new("/proc/thread-self/children").exists());
 
-/// Fields of `/proc/PID/stat`.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Stat {
     state: char,
@@ -124,7 +123,6 @@ pub(crate) fn kill_each(pids: impl IntoIterator<Item = Pid>) -> Killed {
     killed
 }
 
-/// Returns the number of threads that this user is running.
 pub(crate) fn user_thread_count() -> u64 {
     let tasks = |pid| fs::metadata(format!("/proc/{pid}/task"));
     let user = sys::user();

@@ -191,7 +191,6 @@ impl<'a> Decoder<'a> {
     }
 }
 
-/// One element of a report.
 #[derive(Clone, Copy)]
 pub(crate) enum Field<'a> {
     Count(u64),

@@ -1,4 +1,9 @@
 //! Samples a tree's memory and process count, and detects the limits that it has exceeded.
+//!
+//! For each sample, the supervisor calls `follow`, `take_oom_kill`, `check` and `record_erasure`.
+//! Memory is measured only at `memory_due_ns`, or when it may exceed a limit that the supervisor
+//! enforces, because a *walk* of every process's proportional set size (PSS) is slow. An overloaded
+//! host gets a cheap `estimate` instead. An *exec command* is one that `maxwell exec` has started.
 
 use crate::erasure::ErasureMeter;
 use crate::exec_commands;
@@ -18,7 +23,6 @@ const SHARED_OOM_NS: u64 = 5_000_000_000;
 /// A limit's name in the `limit` report, and the usage that exceeded it.
 pub(crate) type Excess = (&'static str, u64);
 
-/// The circumstances of a sample.
 #[derive(Clone, Copy)]
 pub(crate) struct Conditions {
     pub(crate) now_ns: u64,
@@ -37,7 +41,7 @@ pub(crate) struct Sampler {
     pub(crate) erasure: ErasureMeter,
     pub(crate) host_kills: HostKills,
     pub(crate) memory_due_ns: u64,
-    /// The CPU time of the latest *walk*, a full measurement of memory, until the caller clears it.
+    /// The CPU time of the latest walk, until the caller clears it.
     pub(crate) walk_ns: u64,
     /// The time and cost of the last memory sample, unless it was an estimate.
     last_walk: Option<(u64, u64)>,

@@ -8,6 +8,11 @@
 //! samples to enforce limits or to count CPU time. While the job is idle, a passive supervisor has
 //! no timer. The job's cell sees it use CPU time again, and the engine then sends `wake`. The
 //! engine also sends it when a job that is rarely sampled gets busy.
+//!
+//! `supervise` has the order of events. `prepare` forks the child, and Maxwell's first `allow` lets
+//! `start` execute it. The loop then alternates between `handle_events` and `sample`. When the main
+//! process exits, `sample` sends SIGTERM and later SIGKILL to the *orphans*, the processes that
+//! remain, and `finish` sends the last report. `is_orphaned` instead means that Maxwell has gone.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -116,7 +121,8 @@ struct Allowance {
     is_frozen: bool,
 }
 
-/// The last usage report, with the values of `usage()` and the supervisor's own CPU time.
+/// The last usage report, with the values of `usage()` and the supervisor's own CPU time. Setting
+/// `at_ns` to 0 makes the next report due. Maxwell's reply to a report is an `allow` request.
 #[derive(Default)]
 struct Reported {
     at_ns: u64,
@@ -304,6 +310,7 @@ impl Supervisor {
         }
         if probe != 0 {
             match inherited.signal_probe.as_ref().and_then(SignalProbe::read_reply) {
+                // The signal did not reach the whole process group, so the command has not had it.
                 Some((number, false)) => self.signal_main(number),
                 Some(_) => {}
                 None => return false,
@@ -502,7 +509,6 @@ impl Supervisor {
         self.next_sample_ns = Some(self.next_sample_ns.map_or(due_ns, |ns| ns.min(due_ns)));
     }
 
-    /// Samples the tree's usage, enforces limits and reports to Maxwell.
     fn sample(&mut self) {
         self.take_precedence();
         let (now_ns, spent_ns, before_ns) = (sys::now_ns(), sys::own_cpu_ns(), self.cpu.used_ns);

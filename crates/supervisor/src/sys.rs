@@ -449,7 +449,6 @@ pub(crate) fn set_affinity(pid: Pid, cpus: &[u32]) -> io::Result<()> {
         .map(drop)
 }
 
-/// Returns the CPU that this thread is running on.
 pub(crate) fn current_cpu() -> Option<u32> {
     // SAFETY: the function takes no arguments.
     u32::try_from(unsafe { libc::sched_getcpu() }).ok()

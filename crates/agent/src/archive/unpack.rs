@@ -64,7 +64,7 @@ pub(super) fn unpack(path: &Path, destination: Destination, input: impl Read) ->
     Ok(())
 }
 
-/// A reader that fails at the end of its input, and after `allowance` bytes.
+/// A reader that fails at the end of its input, and after `allowance` bytes of an entry's headers.
 struct Input<'a, R> {
     inner: R,
     allowance: &'a Cell<usize>,
@@ -104,7 +104,6 @@ impl Tree {
         Ok(Self { root, destination, top: None, new_directories: Vec::new() })
     }
 
-    /// Returns the path for a name in the archive.
     fn locate(&mut self, name: &Path) -> io::Result<PathBuf> {
         if name.components().any(|part| part == Component::ParentDir) {
             return Err(invalid(format!("{} contains `..`", name.display())));

@@ -49,8 +49,10 @@ pub(super) fn copy(
     Ok(())
 }
 
-/// Returns the part of each name that the destination replaces: a single file's name (or its
-/// parent, if `is_directory`), else a source directory, else the part before the first wildcard.
+/// Returns the part of each name that the destination replaces. `names` lists the archive's
+/// entries, each with whether it is a directory, and `is_directory` describes the destination. The
+/// result is `a/b.txt` for the single file `a/b.txt`, or `a` if the destination is a directory. It
+/// is also `a` for the directory `a`, and for the matches of `a/*.txt`.
 fn replaced_prefix(source: &Path, names: &[(PathBuf, bool)], is_directory: bool) -> PathBuf {
     let is_single = !source.ends_with("*") && !source.ends_with("**");
     match names {

@@ -2,6 +2,10 @@
 //!
 //! `runtimes/vm/images/layer_check.py` accepts only this form: GNU headers, and each directory before its
 //! entries. Sockets, FIFOs, devices and extended attributes are left out.
+//!
+//! `scan` lists everything that differs from the image, even what earlier layers include. `write`
+//! skips the paths whose `version` is the same in `earlier`, except for directories. A path that is
+//! gone gets a *whiteout*, the `.wh.` entry, unless its directory is gone too.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::{OsStr, OsString};

@@ -1,4 +1,9 @@
 //! A connection to an exec server. It is always read, so signals and a disconnect are never delayed.
+//!
+//! A client's input waits in `queued` until `pass_input` writes it to the command. Only one client
+//! writes at a time: it keeps its turn (`is_writing`) until its queue is empty and, for a sender,
+//! SYNC has arrived. Each write returns CREDIT, which lets the host send more. If the command's
+//! input closes, the queues are dropped and the clients get RESET.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
@@ -107,7 +112,8 @@ impl Client {
         !self.queued.is_empty() || self.input == Input::Ending
     }
 
-    /// Whether input that came with a detached command is still due, although the client has left.
+    /// Whether the client that started the command still has input for it. The server keeps such a
+    /// client after a disconnect, so that a detached command gets the rest.
     pub(super) fn has_left_input(&self) -> bool {
         self.role == Role::Starter && self.has_input()
     }
@@ -252,7 +258,7 @@ pub(super) fn pass_input(clients: &mut [Client], stdio: &mut Stdio) {
     stdio.finish_input();
     let is_open = stdio.is_input_open();
     for client in clients {
-        // A sender's first input must still arrive, to be refused.
+        // A sender that has sent nothing is not reset: `queue_input` refuses its first data.
         let may_reset =
             client.is_following() || client.role == Role::Sender && client.has_sent_input;
         if !is_open && may_reset && client.input != Input::Closed {
@@ -266,6 +272,7 @@ pub(super) fn pass_input(clients: &mut [Client], stdio: &mut Stdio) {
             if client.input == Input::Ending && is_open {
                 continue;
             }
+            // A delivery's status is 0 if the command's input is still open, and otherwise 1.
             client.answer((!is_open).into(), Ending::Normal);
         }
     }

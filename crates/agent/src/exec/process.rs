@@ -1,4 +1,8 @@
 //! Starts the command in a session of its own, signals it and ends it.
+//!
+//! A `Launch` collects the request, and starts a `Process`. The memory limit is taken to have ended
+//! that process if it died of a SIGKILL that the host did not ask for, and there is a second sign:
+//! in a VM, a rise in the kernel's count of OOM kills; in a confined command, `has_met_limit`.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, ErrorKind};
@@ -31,7 +35,6 @@ const NOT_FOUND: i32 = 127;
 const TERM_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const TERM_POLLS_MAX: u32 = 100;
 
-/// A command that has not started yet.
 #[derive(Default)]
 pub(super) struct Launch {
     arguments: Vec<OsString>,
@@ -67,7 +70,6 @@ impl Launch {
         self.timeout = options["timeout_ms"].as_u64().map(Duration::from_millis);
     }
 
-    /// Adds an argument or a variable.
     pub(super) fn add(&mut self, frame: &Frame) -> io::Result<()> {
         self.total_bytes += frame.payload.len() + size_of::<usize>();
         if self.total_bytes > COMMAND_BYTES_MAX {
@@ -192,7 +194,7 @@ pub(super) struct Process {
     /// The exit code or the negated signal number.
     pub(super) status: Option<i32>,
     pub(super) description: String,
-    /// The count at the start. `None` if it is unknown, or the host has killed the command.
+    /// The count of OOM kills at the start; `None` if unknown or if the host killed the command.
     oom_kills: Option<u64>,
     /// Whether a confined command's supervisor has reported a kill at the memory limit.
     pub(super) has_met_limit: bool,
@@ -222,7 +224,8 @@ impl Process {
         Some(format!("maxwell: killed at the job's memory limit{size}{end}"))
     }
 
-    /// Whether the supervisor may be about to report a kill. It needs to find this server alive.
+    /// Whether a confined command's supervisor may be about to report an OOM kill. It reports by
+    /// signalling this server, which therefore must not exit yet.
     pub(super) fn awaits_supervisor(&self) -> bool {
         !self.has_met_limit && self.may_be_oom_victim() && vm_limit_bytes().is_none()
     }

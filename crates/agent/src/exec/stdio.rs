@@ -21,7 +21,7 @@ const CTRL_D: u8 = 4;
 #[derive(Default)]
 pub(super) struct Stdio {
     input: Option<File>,
-    /// The keys that end the input of a terminal.
+    /// The Ctrl-D keys that `end_input` queues for a terminal, and that `finish_input` writes.
     unwritten: Vec<u8>,
     has_input_ended: bool,
     is_inside_line: bool,
@@ -130,7 +130,6 @@ impl Stdio {
         }
     }
 
-    /// Passes the available output to `emit`, with its stream.
     pub(super) fn read_output(&mut self, poll: &PollSet, emit: &mut impl FnMut(u32, &[u8])) {
         self.outputs.retain(|(stream, output)| {
             if poll.is_ready(output) {

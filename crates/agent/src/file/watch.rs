@@ -1,4 +1,7 @@
 //! Reports the changes in a directory, each as a `FileEvent` of `records/api/file_models.py`.
+//!
+//! Maxwell's own tools write a *staged* file under a temporary name, and then rename it. Events for
+//! such names are hidden, and a rename over an existing file is reported as a write.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind, Write};

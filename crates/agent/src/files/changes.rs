@@ -1,4 +1,8 @@
 //! Sends what changed in the directories shared with the host: names, then content, then deletions.
+//!
+//! One call sends one *change set*. `scan` compares each share with `Share::sent`, the versions
+//! that the host has. `sent` is updated only for the entries that were sent, so the next change set
+//! tries the others again. After any failure, no deletions are sent.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};

@@ -2,6 +2,10 @@
 //!
 //! The *base* is the host's read-only copy, and the *upper* layer has the guest's changes, in the
 //! format of Linux's `Documentation/filesystems/overlayfs.rst`. A *whiteout* marks a deletion.
+//!
+//! A caller walks down from `root`: it calls `list` for a directory, and `enter` for each entry. In
+//! a directory that `is_in_place`, only the upper layer's names can have changed. In any other,
+//! such as a renamed or an *opaque* one that hides the base, every name in the base may have too.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

@@ -1,4 +1,8 @@
 //! Finds the entries of a *share*, a directory from the host, that differ from the host's versions.
+//!
+//! The host's version of a path is in `Share::sent`, or else in the base. A file of the same size
+//! is compared by checksum, unless its *stamp*, the inode number and change time, is unchanged. A
+//! path in `sent` that the walk does not find has been deleted.
 
 use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
@@ -14,7 +18,6 @@ use super::layers::{Directory, Entry};
 use super::stream::{self, BUFFER_BYTES, DEPTH_MAX, Kind, NANOSECONDS, PATH_BYTES_MAX};
 use super::{FileVersion, Share, Version};
 
-/// A new or changed entry.
 pub(super) struct Change {
     pub(super) kind: Kind,
     pub(super) path: OsString,

@@ -1,4 +1,8 @@
 //! Detects a module's allocator and its deallocation functions.
+//!
+//! `scan_module` gives a `Role` to each function whose name and signature are those of a known
+//! `free` or `realloc`. `ModuleScan::plan` then selects the ones to instrument. A function that is
+//! not told its block's size needs a `Layout`, which says how the allocator records that size.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -15,7 +19,6 @@ type Result<T> = std::result::Result<T, BinaryReaderError>;
 /// Exports a module may have; three are added (the parser's own limit is one million).
 const EXPORTS_MAX: u32 = 999_000;
 
-/// Where the size of a block comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SizeSource {
     /// A parameter of the function.
@@ -44,7 +47,6 @@ impl Role {
         )
     }
 
-    /// Returns the parameter count of a function with this role.
     pub(super) fn params(self) -> u32 {
         match self {
             Self::Free(SizeSource::Block) => 1,
@@ -54,7 +56,6 @@ impl Role {
         }
     }
 
-    /// Returns whether `ty` is the right signature for this role.
     fn fits(self, ty: &FuncType) -> bool {
         let all = ty.params().iter().chain(ty.results());
         ty.params().len() == self.params() as usize
@@ -103,7 +104,6 @@ fn rust_name(name: &str) -> Option<&str> {
     name.get(at..)
 }
 
-/// Allocator information gathered from a module.
 #[derive(Debug, Default)]
 pub(super) struct ModuleScan<'a> {
     types: Vec<FuncType>,
@@ -123,7 +123,6 @@ pub(super) struct ModuleScan<'a> {
     bodies: BTreeMap<u32, FunctionBody<'a>>,
 }
 
-/// The instrumentation to apply to a module.
 #[derive(Debug)]
 pub(super) struct Plan {
     /// Roles of the functions to instrument, by function index.
@@ -284,12 +283,10 @@ impl<'a> ModuleScan<'a> {
         })
     }
 
-    /// Returns the name by which an allocator function was recognised.
     pub(super) fn name_of(&self, index: u32) -> String {
         self.roles.get(&index).map(|(_, name)| name.clone()).unwrap_or_default()
     }
 
-    /// Returns the body of a recognised allocator function.
     pub(super) fn body(&self, index: u32) -> Option<&FunctionBody<'a>> {
         self.bodies.get(&index)
     }

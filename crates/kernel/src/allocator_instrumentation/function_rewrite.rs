@@ -127,7 +127,8 @@ impl Realloc {
         code.block(BlockType::Result(ValType::I32));
     }
 
-    /// Emits the epilogue: `counter = max(counter, counter at entry + bytes freed)`.
+    /// Emits the epilogue: `counter = max(counter, counter at entry + bytes freed)`. Taking the
+    /// maximum avoids counting a block twice if the body has called an instrumented `free`.
     fn emit_epilogue(&self, new: &mut Vec<u8>) {
         let [pointer, size, new_size, result, left, scratch] = self.locals();
         let mut code = InstructionSink::new(new);
@@ -162,6 +163,8 @@ impl Realloc {
         code.end().local_get(result).end();
     }
 
+    /// Returns the added i32 locals: the old pointer, the old size, the requested size, the call's
+    /// result, the bytes of the old block that are left, and a scratch value.
     fn locals(&self) -> [u32; ADDED_I32 as usize] {
         std::array::from_fn(|offset| self.first_local + u32::try_from(offset).unwrap_or(0))
     }

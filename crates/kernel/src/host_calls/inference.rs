@@ -17,10 +17,6 @@ use crate::wasi::WasiView;
 /// Maximum length of a model name, that of a hexadecimal digest.
 const NAME_BYTES_MAX: u64 = 64;
 
-/// Defines `order`, `infer` and `deliver`.
-///
-/// # Errors
-/// A linker error, which indicates a bug.
 pub(super) fn define(linker: &mut Linker<GuestState>, module: &str) -> wasmtime::Result<()> {
     linker.func_wrap_async(
         module,
@@ -102,7 +98,6 @@ fn order(
     })
 }
 
-/// Requests an inference on inputs in guest memory.
 fn infer(
     caller: &mut Caller<'_, GuestState>,
     name: (i32, i32),

@@ -15,10 +15,6 @@ use crate::wasi::WasiView;
 /// How long a guest keeps waiting after the broker's own timeout, in ns.
 const GRACE_NS: u64 = 5_000_000_000;
 
-/// Defines `request`.
-///
-/// # Errors
-/// A linker error, which indicates a bug.
 pub(super) fn define(linker: &mut Linker<GuestState>, module: &str) -> wasmtime::Result<()> {
     linker.func_wrap_async(
         module,

@@ -17,9 +17,7 @@ pub(super) const GLOBALS: u32 = 4;
 
 #[derive(Clone, Copy)]
 pub(super) enum BulkOp {
-    /// `memory.fill`
     Fill,
-    /// `memory.copy`
     Copy,
     /// `memory.init`, with the segment's index and length in bytes
     Init(u32, i64),
@@ -100,6 +98,8 @@ impl Writer<'_, '_> {
         self.operands.get(self.code, index);
     }
 
+    /// Emits the whole operation. Up to `CHUNK_BYTES`, it runs unchanged and its length is counted.
+    /// A longer one is checked against the bounds, and loops over chunks until at most one is left.
     fn write(&mut self) {
         self.code.block(BlockType::Empty);
         self.get(2);
@@ -126,7 +126,6 @@ impl Writer<'_, '_> {
         self.code.end();
     }
 
-    /// Emits the unchunked operation on the current operands.
     fn emit_unchunked(&mut self) {
         for index in 0..3 {
             self.get(index);

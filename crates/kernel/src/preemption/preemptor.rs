@@ -33,9 +33,7 @@ thread_local! {
 
 /// State shared by the scheduler, the call hook and the signal handler, all on one thread.
 pub(super) struct PreemptState {
-    /// Whether a guest is running.
     is_running: AtomicBool,
-    /// Whether the slice has expired.
     is_expired: AtomicBool,
     /// Whether the guest is in a host call that invokes the call hook on return.
     in_host: AtomicBool,

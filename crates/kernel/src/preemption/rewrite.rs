@@ -32,7 +32,6 @@ const INLINED_OPS_MAX: usize = 1_000;
 
 /// Export name of the no-op function used to locate the instance's context.
 pub(crate) const PROBE_EXPORT: &str = "maxwell:here";
-/// Export of the start function, if the module has one.
 pub(crate) const START_EXPORT: &str = "maxwell:start";
 
 const TYPE: u8 = 1;
@@ -246,7 +245,9 @@ fn with_code(data: &[u8], found: &ModuleScan) -> Result<Vec<u8>> {
 }
 
 /// Adds preemption points to operations that bypass the call hook. Returns `None` if the body has
-/// no such operation.
+/// no such operation. One that has a `callee` is replaced by a call of that chunked version, or by
+/// an inline copy in a loop without calls. Any other stays, and is followed by a call of the
+/// counter. `copied` is the offset in `original` up to which `new` is complete.
 fn rewrite_body(
     body: &FunctionBody<'_>,
     original: &[u8],

@@ -145,7 +145,6 @@ fn install() -> Result<()> {
     }
 }
 
-/// Returns the running guest's trampoline, if it has been initialised.
 pub(super) fn trampoline(address: &AtomicPtr<OnceLock<Trampoline>>) -> Option<&Trampoline> {
     // SAFETY: the pointer is null or refers to a value that `Preemptor::run` borrows while the
     // guest runs. Only that thread reads it, from its signal handler.

@@ -37,7 +37,6 @@ pub enum FreezerConfig {
     },
 }
 
-/// Freezes, thaws and samples a process tree.
 #[derive(Debug)]
 pub(super) enum Freezer {
     Group(CgroupFreezer),
@@ -73,7 +72,6 @@ impl Freezer {
         }
     }
 
-    /// Returns the IDs of all threads in the tree.
     pub(super) fn thread_ids(&self) -> Vec<i32> {
         match self {
             Self::Group(group) => {
@@ -210,7 +208,6 @@ fn children(pid: i32) -> Vec<i32> {
     words.iter().flat_map(|text| text.split_whitespace()).flat_map(str::parse).collect()
 }
 
-/// Fields parsed from `/proc/<pid>/stat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ProcStat {
     parent: i32,

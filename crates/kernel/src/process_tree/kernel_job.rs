@@ -1,4 +1,9 @@
 //! Tracks how much of a process tree's CPU time under the BPF scheduler has been billed.
+//!
+//! `record` adds the growth of the scheduler's counters to `unbilled`, and `take_charge` removes
+//! what the job can pay for. A `budget` is the job's spendable credits, in the unit of `cost`.
+//! `usage.used_ns + unmetered_ns` is all the CPU time that has been accounted for, so `reconcile`
+//! adds to `unbilled` only what the cgroup has counted beyond that sum.
 
 use maxwell_market::Quote;
 

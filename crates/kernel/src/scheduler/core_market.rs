@@ -8,7 +8,9 @@
 //!
 //! `allocate_cores` bills the running trees that are due (the *incumbents*), frees the cores whose
 //! turn is over and collects a `Promise` for each core to hand out. `core_placement` then chooses
-//! the cores and freezes the losers. A tree's `CoreClaim` has the cores that it wants and holds.
+//! the cores and freezes the losers. A tree's `CoreClaim` counts the cores that it wants, holds and
+//! has been promised. Its won time is in its `slice_budget`: ten wins of `WIN_NS` earn one turn. A
+//! tree that has its cores and has saved `SAVED_NS_MAX` for each is *saturated*, and stops bidding.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +28,6 @@ use crate::slice_budget::SliceBudget;
 
 /// Duration of a turn, in ns. Turns end together, so that the cell wakes once for all cores.
 pub(super) const TURN_NS: u64 = 10_000_000;
-/// CPU time earned per auction win, in ns.
 const WIN_NS: u64 = 1_000_000;
 /// Won time that a bidder may save for each core that it uses, in ns.
 pub(super) const SAVED_NS_MAX: u64 = 3 * TURN_NS;
@@ -274,6 +275,7 @@ impl Cell {
         promises: &mut Vec<Promise>,
     ) -> Result<()> {
         let account = decision.winner.index() as usize;
+        // The first accounts stand for each core's guests; see `register_guest_bidders`.
         if let Some(guests) = self.market.guests.get_mut(account) {
             guests.budget.credit(WIN_NS, decision.premium_fraction(PPM));
             self.promise_guests(account, promises);

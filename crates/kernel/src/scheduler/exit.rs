@@ -231,7 +231,6 @@ impl Cell {
     }
 }
 
-/// Formats a number with thousands separators.
 fn format_thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);

@@ -55,7 +55,8 @@ impl Cell {
             && kernel.maps.usage(job.slot).is_some_and(|usage| job.is_settled(usage))
     }
 
-    /// Bills every job that is not dormant, and updates its terms.
+    /// Bills every job that is not dormant, and then updates its bid. The bids come last because
+    /// they depend on each account's `kernel_credits`, which the billing loop adds up again.
     pub(super) fn poll_kernel_jobs(
         &mut self,
         mut jobs: Vec<usize>,

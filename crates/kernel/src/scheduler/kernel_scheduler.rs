@@ -1,8 +1,11 @@
 //! A cell's connection to the BPF scheduler: its own bid, polling, and ejections.
 //!
 //! The BPF scheduler auctions each core between process trees and the thread of that core's cell.
-//! The thread bids only while it has runnable Wasm guests, with their combined rate. Its own auction
-//! then divides the time that it wins. The command cell bills the trees.
+//! The thread bids only while it has runnable Wasm guests, with their combined rate. Its own
+//! auction then divides the time that it wins. The command cell bills the trees, which are that
+//! scheduler's *jobs*. The cell's thread is its *worker*, and without a bid it is a *system task*,
+//! which runs outside the auction. Linux may *eject* the scheduler, and the trees then use the
+//! freezer until it is attached again.
 
 use maxwell_market::{Decision, Quote};
 
@@ -33,7 +36,6 @@ pub(super) struct KernelScheduler {
     worker_bid: Option<(Quote, u64)>,
     /// The processes that the BPF scheduler schedules.
     pub(super) jobs: Vec<usize>,
-    /// Time of the last poll, in ns.
     polled_ns: u64,
     pub(super) next_poll_ns: u64,
 }

@@ -90,7 +90,6 @@ impl Cell {
         Ok(())
     }
 
-    /// Removes a process from its account's run queue.
     pub(super) fn dequeue_process(&mut self, index: usize) {
         let process = &self.processes[index];
         self.accounts[process.account].dequeue(index, process.queue_key(), process.queued_credits);
@@ -179,7 +178,8 @@ impl Cell {
             billing.rent.paid_until_ns().max(now.saturating_sub(RENT_INTERVAL_NS)),
         );
         // Keep an existing timer that fires early enough; it re-arms itself if the process is still
-        // solvent.
+        // solvent. `latest` is the next routine check. A tree in arrears needs no earlier one,
+        // because its allowed overrun keeps unpaid rent from ending it.
         let is_in_arrears = billing.rent_unpaid > 0 && billing.overrun_uj.is_some();
         let pays = |ns| is_in_arrears || billing.rent.is_payable_until(ns, billing.purse.free);
         if armed > now && armed <= latest && pays(armed - 1) {

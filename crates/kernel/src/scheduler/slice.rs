@@ -2,6 +2,11 @@
 //!
 //! Under counted metering, a slice is up to `slice_quanta` *quanta* of fuel, and each poll of the
 //! guest runs one. `timed_slice` runs the slices of timed metering, which are settled here too.
+//!
+//! `run_slice` reserves the slice's estimated cost in the purse (the *escrow*), and runs the guest.
+//! `settle` then charges what `meter` reports, and queues, blocks or ends the process. A bulk
+//! operator is charged its fuel before it runs, so that fuel is carried in `pending_fuel`, and
+//! counts towards the estimate for the next slice.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
@@ -37,7 +42,6 @@ pub(super) enum SliceEnd {
     Expired,
 }
 
-/// Outcome and timing of a slice.
 pub(super) struct Slice {
     pub(super) end: SliceEnd,
     pub(super) start_ns: u64,

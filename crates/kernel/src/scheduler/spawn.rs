@@ -24,7 +24,6 @@ const CELL_FILES: usize = 64;
 /// Minimum file descriptor limit per guest. Real programs need stdio and a few directories and
 /// files.
 const OPEN_FILES_MIN: usize = 16;
-/// Capacity of the cell's module cache.
 const MODULES_MAX: usize = 256;
 /// Bytes a process may write to its directories.
 const DISK_BYTES_MAX: u64 = 1 << 30;

@@ -24,10 +24,8 @@ const FLUSH_BYTES: usize = 64 << 10;
 /// Control socket backlog above which output stays in the guests' queues, in bytes.
 const BACKLOG_BYTES_MAX: usize = 1 << 20;
 
-/// The cell's stdio flow-control state.
 #[derive(Debug, Default)]
 pub(super) struct StdioState {
-    /// Whether the parent has paused output forwarding.
     pub(super) output_paused: bool,
     /// Processes blocked on a full output queue.
     full: Vec<usize>,
@@ -38,7 +36,6 @@ pub(super) struct StdioState {
 }
 
 impl Cell {
-    /// Opens the standard input of a new process.
     pub(super) fn input(&mut self, spawn: &Spawn) -> Result<Input> {
         Ok(match &spawn.stdin {
             None => Input::default(),

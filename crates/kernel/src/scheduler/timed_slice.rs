@@ -2,6 +2,9 @@
 //!
 //! A *win* of the auction earns a little CPU time. A busy guest saves up wins for one long slice,
 //! which keeps its caches warm. A *short task*, one that just started or woke, should not wait.
+//!
+//! Each win goes to `credit_win`, and nothing runs until the guest's `SliceBudget` grants a slice.
+//! That slice is cut to end at the next timer or epoch, and to what the purse can prepay.
 
 use std::task::Poll;
 
@@ -18,11 +21,9 @@ use crate::purse::charge_credits;
 
 /// Target period within which every runnable guest wins once, in ns.
 const ROUND_NS: u64 = 100_000_000;
-/// Minimum CPU time per auction win, in ns.
 const WIN_NS_MIN: u64 = 100_000;
 /// Minimum CPU time per auction win while no short task is runnable, in ns.
 const CPU_BOUND_WIN_NS_MIN: u64 = 250_000;
-/// Maximum CPU time per auction win, in ns.
 const WIN_NS_MAX: u64 = 1_000_000;
 /// A process counts as a short task until it has used this many wins since starting or waking.
 const SHORT_WINS: u64 = 5;
@@ -43,7 +44,6 @@ impl Cell {
         self.config.model.estimate_uj(0, SLICE_NS_MIN + OVERRUN_NS)
     }
 
-    /// Returns the CPU time earned per auction win, in ns.
     fn win_ns(&self) -> u64 {
         let bidders = self.auction.racing_len().max(1) as u64;
         let min_ns = if self.short_tasks > 0 { WIN_NS_MIN } else { CPU_BOUND_WIN_NS_MIN };
@@ -144,7 +144,6 @@ impl Cell {
         Ok(Some(Slice { end, start_ns, end_ns, quanta, cpu_ns: Some(cpu_ns) }))
     }
 
-    /// Returns the current polling interval for the control socket, in ns.
     pub(super) fn control_poll_ns(&self) -> u64 {
         if self.sigio_enabled && !self.has_stdio_waiters() {
             SIGIO_CONTROL_POLL_NS

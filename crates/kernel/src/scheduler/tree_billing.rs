@@ -1,4 +1,9 @@
 //! Registers native process trees, and bills their CPU time and memory.
+//!
+//! A tree pays after it has run. `ProcessTree::sample` reads its CPU time, `settle_tree` adds the
+//! new part to `unpaid_ns`, and `bill_unpaid_time` charges as much of that as the purse affords.
+//! The rest is an *overrun*, which `collect_overrun` takes from later funds. Time that the BPF
+//! scheduler measures skips these steps, and goes straight to `bill_tree_time`.
 
 use super::Cell;
 use super::core_market::{SAVED_NS_MAX, TURN_NS};

@@ -60,7 +60,9 @@ impl PollPacing {
     }
 }
 
-/// Returns when to poll something that slept or woke at `changed_ns`.
+/// Returns when to poll something that slept or woke at `changed_ns`. The interval is an eighth of
+/// the time since then, rounded down to `POLL_NS_MIN` times a power of two, so 10 ms after 100 ms.
+/// `interval_ns_max` caps it. The result is a multiple of the interval, so that polls coincide.
 pub(super) fn next_poll_ns(now: u64, changed_ns: u64, interval_ns_max: u64) -> u64 {
     let age_ns = now.saturating_sub(changed_ns);
     let steps = (age_ns / AGE_DIVISOR).clamp(POLL_NS_MIN, interval_ns_max) / POLL_NS_MIN;
@@ -117,6 +119,7 @@ impl Cell {
         }
         // On a large machine, polling all cores must also leave the cell half of its time.
         let pause_ns = claim.poll_cost_ns * RUNNING_COST_RATIO.max(2 * table.count() as u64);
+        // The tree's credits run out at this time, so a poll is due then whatever it costs.
         let unpaid_ns = claim.polled_ns.saturating_add(paid_ns.max(PAID_NS_MIN));
         claim.next_poll_ns = due_ns.max(claim.polled_ns + pause_ns).min(unpaid_ns);
         claim.next_poll_ns

@@ -11,7 +11,6 @@ use super::errno::Errno;
 use super::metadata::SyntheticInode;
 use super::output::Stream;
 
-/// The resource that a file descriptor refers to.
 pub(super) enum Descriptor {
     Stdin,
     Output(Stream),
@@ -44,13 +43,11 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Returns `EROFS` if the directory is beneath a read-only preopen.
     pub(super) fn check_writable(&self) -> Result<(), Errno> {
         if self.read_only { Err(Errno::Rofs) } else { Ok(()) }
     }
 }
 
-/// Number of stdio descriptors.
 const STREAMS: usize = 3;
 
 pub(super) struct Descriptors {

@@ -48,7 +48,6 @@ pub struct Relay {
     pub terminal: bool,
 }
 
-/// A guest's standard input while it runs.
 #[derive(Debug)]
 pub(super) enum Stdin {
     Buffer(Buffer),

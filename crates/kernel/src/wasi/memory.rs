@@ -14,7 +14,6 @@ pub(super) struct GuestMemory<'a> {
     moved_bytes: u64,
 }
 
-/// A guest's pointer and length.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct GuestBytes {
     pub(super) pointer: u32,

@@ -92,7 +92,6 @@ pub(super) struct FileStat {
 }
 
 impl FileStat {
-    /// Returns the metadata reported for stdio.
     pub(super) fn stream() -> Self {
         Self {
             device: 0,

@@ -15,14 +15,12 @@ use super::limits;
 use super::memory::{GuestBytes, GuestMemory};
 use super::metadata::{FileStat, timestamps};
 
-/// A path and its base directory descriptor.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct GuestPath {
     pub(super) fd: u32,
     pub(super) path: GuestBytes,
 }
 
-/// Raw flags passed to `path_open`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OpenRequest {
     pub(super) lookup: u32,

@@ -144,7 +144,6 @@ fn field<const N: usize>(bytes: &[u8; SUBSCRIPTION_BYTES as usize], at: usize) -
     field
 }
 
-/// Converts a timeout to a deadline on the monotonic clock.
 fn deadline<T: WasiView>(view: &mut T, clock: Clock, timeout_ns: u64, flags: u16) -> u64 {
     let left_ns = if flags & CLOCK_ABSOLUTE != 0 {
         timeout_ns.saturating_sub(clock.now_ns(view))

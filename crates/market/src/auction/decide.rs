@@ -1,6 +1,10 @@
 //! Winner selection and pricing for one slot or k slots.
 //!
-//! [`Auction`] defines keys, `tick_scale` the anchor, and `heap_overflow_set` far bidders.
+//! The bidder with the earliest key wins, and pays the *critical price*: the least bid that would
+//! still have beaten the runner-up. `decide` does this in place, if no bidder is *far* (too late
+//! for the heap) and the winner's rate is *shallow* (sure to stay in the heap). Otherwise
+//! `decide_many` takes the winners out of the heap, prices them against the best loser, and enters
+//! them again. `tick_scale` defines the anchor and the horizon.
 
 use alloc::vec::Vec;
 

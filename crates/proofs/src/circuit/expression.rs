@@ -1,6 +1,10 @@
 //! Tensor expressions over named axes, in the style of `einsum`.
 //!
 //! An expression is zero at every index beyond an axis's size, so there is no padding to constrain.
+//!
+//! An `Expr` is a tree of `Node`s, and computes nothing itself. For example, `x.contract(&w, &[k])`
+//! is the matrix product of `x` and `w` over the axis `k`. A `Point` *binds* axes: it gives each
+//! one field element per bit of its index, at which the multilinear extension is evaluated.
 
 use std::ops::{Add, Mul, Sub};
 use std::sync::{Arc, LazyLock};
@@ -210,7 +214,6 @@ impl<E: Extension> Point<E> {
         self.get(axis).unwrap_or_else(|| unreachable!("BUG: axis {} is not bound", axis.name))
     }
 
-    /// Concatenates the coordinates of `axes`.
     pub(crate) fn concat(&self, axes: &[Axis]) -> Vec<E> {
         axes.iter().flat_map(|axis| self.of(*axis)).copied().collect()
     }
@@ -238,7 +241,6 @@ impl<E: Extension> Point<E> {
     }
 }
 
-/// Returns the number of variables of `axes`.
 pub(crate) fn bits(axes: &[Axis]) -> usize {
     axes.iter().map(|axis| axis.bits()).sum()
 }

@@ -37,7 +37,6 @@ impl Table {
         Self { first_key: i16::MIN >> (16 - bits), log_size: bits, values: Vec::new() }
     }
 
-    /// Returns the row with a key, if there is one.
     pub(crate) fn row(&self, key: i16) -> Option<usize> {
         let row = usize::try_from(i32::from(key) - i32::from(self.first_key)).ok()?;
         (row >> self.log_size == 0).then_some(row)

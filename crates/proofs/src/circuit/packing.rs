@@ -127,7 +127,6 @@ impl PackedTensors {
         out.fill(0);
     }
 
-    /// Returns `count` cells from index `from` on.
     pub(crate) fn cells(&self, from: usize, count: usize) -> Vec<i16> {
         let mut cells = vec![0; count];
         self.read(from, &mut cells);

@@ -1,4 +1,8 @@
 //! The linear part of every operation, on padded tensors.
+//!
+//! Each axis is padded to a power of two, so a cell's index is its coordinates' bits side by side,
+//! with the last axis lowest. A `shape` is `[channels, height, width]`. In names, `o` marks the
+//! output and `k` the kernel, so `oh_bits` is the number of bits of an output row's index.
 
 use rayon::prelude::*;
 

@@ -10,7 +10,6 @@ pub(crate) trait Tamper<E>: Sync {
     fn trace(&mut self, _trace: &mut crate::forward::Trace) {}
     /// Changes message number `nth` (counted from 0 per proof) before it is sent and hashed.
     fn message(&mut self, _label: &'static str, _nth: usize, _elements: &mut Vec<E>) {}
-    /// Observes a challenge.
     fn challenge(&mut self, _challenge: E) {}
     /// Changes the pads of a hiding proof after they were drawn, before they are committed to.
     fn pads(&mut self, _pads: &mut Vec<E>) {}
@@ -38,7 +37,6 @@ pub(crate) trait Tamper<E>: Sync {
     fn bytes(&mut self, _label: &'static str, _bytes: &mut Vec<u8>) {}
 }
 
-/// The honest prover.
 pub(crate) struct Honest;
 impl<E> Tamper<E> for Honest {
     fn is_honest(&self) -> bool {
@@ -66,7 +64,6 @@ impl<'a, E: Extension> Channel<'a, E> {
         self.pads = Some(pads.into_iter());
     }
 
-    /// Whether messages are hidden.
     pub(crate) fn hides(&self) -> bool {
         self.pads.is_some()
     }

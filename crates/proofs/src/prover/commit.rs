@@ -23,10 +23,8 @@ use crate::params::MatrixLayout;
 use crate::random::{FieldRng, Salts, Seed};
 use crate::simd;
 
-/// The values of a block.
 #[derive(Debug, Clone)]
 pub(crate) enum BlockData {
-    /// int16 values.
     Narrow(Vec<i16>),
     /// Any field elements.
     Wide(Vec<F>),
@@ -45,7 +43,6 @@ impl BlockData {
     }
 }
 
-/// A slice of a block's values.
 enum BlockSlice<'a> {
     Narrow(Cow<'a, [i16]>),
     Wide(&'a [F]),
@@ -72,7 +69,6 @@ impl BlockSlice<'_> {
 /// scheme, such as WHIR, would implement this trait and its [`crate::verifier`] counterpart under a
 /// new profile.
 pub(crate) trait Commitment {
-    /// Returns the public commitment.
     fn root(&self) -> merkle::Digest;
     /// Reduces all claims to one row combination, which the column queries then check.
     fn open<E: Extension>(
@@ -216,7 +212,6 @@ impl LigeroCommitment {
         })
     }
 
-    /// The message of a row: its values before encoding.
     pub(crate) fn row(&self, row: usize) -> Vec<F> {
         let mut values = vec![F::ZERO; self.matrix.columns()];
         fill_row(&self.matrix, &self.blocks, row, &mut values);
@@ -306,7 +301,6 @@ impl LigeroCommitment {
     }
 }
 
-/// The hashes of the columns of one strip.
 fn hash_strip(
     encoded: &[F],
     rows: usize,

@@ -7,7 +7,9 @@
 //! eq factor is kept out of the rounds (Gruen 2024), so each sends only `at_0` and `leading`.
 //!
 //! The leaves are cut into at most 128 blocks. The levels and rounds within a block run on eight
-//! blocks at once, one per SIMD lane. The few above them use scalar code.
+//! blocks at once, one per SIMD lane. The few above them use scalar code. A `Group` holds eight
+//! blocks. `prove` builds the tree upwards, and then walks down it: `finish_layer` alone handles
+//! each level above the blocks, and `block_layer` each level within them.
 
 mod lanes;
 

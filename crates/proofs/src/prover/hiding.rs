@@ -1,5 +1,9 @@
 //! The hiding prover. Messages are masked with one-time pads, and a single linear test proves all
 //! resulting equations on the pads. `crate::hiding` defines these terms and external commitments.
+//!
+//! Every kind of hiding proof goes through `run_protocol`. The verifier's equations merge into one,
+//! `functional · pads = target`. The prover sends a masked polynomial in which one coefficient is
+//! the left side, and the verifier checks that polynomial against the columns that `reveal` opens.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -24,7 +28,6 @@ use crate::random::{self, Seed};
 use crate::transcript::Transcript;
 use crate::verifier;
 
-/// Claims on the witness commitment and on each external commitment.
 pub(super) struct CommitmentClaims<E> {
     pub(super) columns: Vec<Claim<E, E>>,
     pub(super) external: Vec<Vec<Claim<E, E>>>,
@@ -216,7 +219,6 @@ fn reveal<E: Extension>(
     secrets.columns.reveal(channel, &own);
 }
 
-/// Builds the hiding commitment to a padded input.
 fn committed_input(
     header: &Header,
     cells: Vec<i16>,
@@ -235,7 +237,6 @@ fn committed_input(
     ))
 }
 
-/// Returns the opening budget, or an error if the model is not hiding.
 fn opening_budget(header: &Header) -> Result<u32> {
     header
         .profile

@@ -24,11 +24,9 @@ use crate::model::{OpKind, Window};
 pub(crate) struct Claims<E> {
     /// `(tensor, point, value)`.
     pub(crate) tensors: Vec<(usize, Vec<E>, E)>,
-    /// Claims on the weight commitment.
     pub(crate) weights: Vec<Claim<E, E>>,
 }
 
-/// The model and witness shared by all layer proofs.
 pub(crate) struct Context<'a> {
     pub(crate) prepared: &'a Prepared,
     pub(crate) trace: &'a Trace,
@@ -115,7 +113,6 @@ fn bind_channel<E: Extension>(
     point[below..below + bits].copy_from_slice(&bound);
 }
 
-/// Sends the bias at the channel point and claims it.
 fn send_bias<E: Extension>(
     channel: &mut Channel<'_, E>,
     context: &Context<'_>,

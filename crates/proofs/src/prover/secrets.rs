@@ -29,7 +29,6 @@ pub(super) struct ExternalMasks {
     tree: Tree,
 }
 
-/// Leaves hashed per parallel task.
 const CHUNK_SIZE: usize = 256;
 
 impl ExternalMasks {

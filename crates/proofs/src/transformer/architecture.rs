@@ -9,11 +9,8 @@ use crate::error::{ProofError, Result};
 
 /// Bits of an activation, including the sign.
 pub(super) const ACTIVATION_BITS: usize = 16;
-/// Bits of the residual stream.
 pub(super) const RESIDUAL_BITS: usize = 26;
-/// Bits of an attention score.
 pub(super) const SCORE_BITS: usize = 27;
-/// Bits of a logit.
 pub(super) const LOGIT_BITS: usize = 32;
 /// A norm multiplies a row by this over the row's length, and rounds by [`NORM_SHIFT`].
 pub(super) const NORM_NUMERATOR: i64 = 32_700 << NORM_SHIFT;

@@ -4,6 +4,10 @@
 //! are checked through bounded remainders. In the softmax, a visible key must attain the claimed
 //! maximum, because an inflated maximum would let the prover zero out keys. A *tile* is up to
 //! `TILE` token positions, a *site* an operation on a tile, and a *wire* a value that it commits.
+//!
+//! `build` adds the embeddings, each block and the last norm, and then ties the result to the
+//! statement: `argmax` for a reply, or `pool` for an embedding. `stream` is the residual stream,
+//! with one expression per tile. Each call of `require` adds an expression that must be zero.
 
 mod attention;
 mod builder;
@@ -121,7 +125,6 @@ impl Builder<'_> {
         )
     }
 
-    /// Returns the last layer's row at a position.
     fn output_row(&self, outputs: &[Ranged], position: usize) -> Expr {
         outputs[position / TILE].at(&[Index::Axis(self.axes.width), Index::Fixed(position % TILE)])
     }

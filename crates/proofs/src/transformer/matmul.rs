@@ -3,6 +3,10 @@
 //! Inputs are split into signed bytes, so that the 16-bit multiply-add instructions can accumulate
 //! thousands of terms in 32-bit lanes. Integer sums do not depend on the order of their terms, so
 //! every instruction set and thread count gives the same result.
+//!
+//! `multiply` stores each input row as `BYTES` *planes*, one for each of its signed bytes. A
+//! `Kernel` multiplies the planes, two at a time, by a *block* of four weight rows. Block `b` has
+//! the rows `b + i·spacing`, so the last loop of `multiply` puts the products back in order.
 
 #![allow(clippy::inline_always, reason = "a loop has to be compiled where its vectors are allowed")]
 

@@ -109,7 +109,6 @@ impl WeightLayout {
     }
 }
 
-/// The contents of a weight file.
 pub(super) struct Weights {
     pub(super) layout: WeightLayout,
     pub(super) packed: Arc<PackedTensors>,

@@ -27,11 +27,9 @@ impl<E: Extension> Value<E> for E {
 pub(crate) trait Channel<E: Extension> {
     /// The representation of a received element.
     type Value: Value<E>;
-    /// The next message: `count` elements.
     fn receive(&mut self, label: &'static str, count: usize) -> Result<Vec<Self::Value>>;
     /// Reads `count` elements that are not masked by pads.
     fn receive_clear(&mut self, label: &'static str, count: usize) -> Result<Vec<E>>;
-    /// Whether messages are hidden.
     fn hides(&self) -> bool;
     /// Returns the transcript, for forking.
     fn transcript(&mut self) -> &mut Transcript;
@@ -42,13 +40,11 @@ pub(crate) trait Channel<E: Extension> {
     /// Requires `value` to be zero. Hiding channels defer the check to the linear test.
     fn require_zero(&mut self, value: &Self::Value, reason: &'static str) -> Result<()>;
 
-    /// The next message of one element.
     fn receive_one(&mut self, label: &'static str) -> Result<Self::Value> {
         let [value] = self.receive_array(label)?;
         Ok(value)
     }
 
-    /// The next message of a known number of elements.
     fn receive_array<const N: usize>(&mut self, label: &'static str) -> Result<[Self::Value; N]> {
         let values = self.receive(label, N)?;
         values.try_into().map_err(|_| ProofError::Rejected("unexpected message length"))
@@ -70,7 +66,6 @@ impl<'a> Reader<'a> {
         Self { transcript, proof }
     }
 
-    /// Bytes not yet read.
     #[cfg(test)]
     pub(crate) fn remaining(&self) -> usize {
         self.proof.len()

@@ -68,7 +68,8 @@ impl<'a, E: Extension, C: Channel<E>> Reduction<'a, E, C> {
         }
     }
 
-    /// Reduces the claim that `expression` equals `value` at `point`.
+    /// Reduces the claim that `expression` equals `value` at `point`. `rest` is what its committed
+    /// terms must add up to. If both commitments have terms, the prover sends the weights' share.
     fn expression(
         &mut self,
         expression: &Expr,
@@ -186,7 +187,6 @@ pub(crate) fn plan_hiding<E: Extension>(
     Ok((HidingParams::packed(profile.security(), &blocks[..1], &[weights], pads)?, counts))
 }
 
-/// Collects the deferred checks of a hiding proof.
 pub(crate) fn hiding_checks<'a, E: Extension>(
     circuit: &Circuit,
     plan: &'a HidingParams,
@@ -199,7 +199,6 @@ pub(crate) fn hiding_checks<'a, E: Extension>(
     })
 }
 
-/// Verifies a proof against the weight commitment `weight_root`.
 pub(crate) fn verify<E: Extension>(
     circuit: &Circuit,
     profile: Profile,

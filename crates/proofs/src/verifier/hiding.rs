@@ -1,7 +1,9 @@
 //! Verifies hiding proofs: runs the plain protocol on masked messages, then checks all deferred
 //! equations with one linear test.
 //!
-//! `crate::hiding` defines pads, masks, external commitments and the linear test.
+//! Each message arrives with a committed random *pad* added, so each check is a linear equation in
+//! the pads. `collect_checks` merges those into one, `functional · pads = target`, and
+//! `DeferredChecks::finish` tests it against the commitments. `crate::hiding` has the other terms.
 //!
 //! # Soundness
 //!
@@ -44,7 +46,6 @@ use crate::transcript::Transcript;
 pub(crate) struct DeferredChecks<'a, E> {
     /// Positioned after the equation batching challenge.
     pub(crate) reader: Reader<'a>,
-    /// Root of the witness commitment.
     root: Digest,
     /// Coefficients of the linear functional, one per pad.
     pub(crate) functional: Vec<E>,
@@ -90,7 +91,6 @@ pub(super) fn collect_checks<'a, E: Extension>(
     Ok(DeferredChecks { reader: channel.reader, root, functional, target, columns, external })
 }
 
-/// Collects the deferred checks of an inference proof.
 pub(crate) fn inference_checks<'a, E: Extension>(
     header: &Header,
     statement: &Statement<'_>,
@@ -158,7 +158,6 @@ pub(crate) fn functional<E: Extension>(
     Ok((deferred.functional, deferred.target))
 }
 
-/// Checks a hiding proof of a statement.
 pub(super) fn verify<E: Extension>(
     header: &Header,
     statement: &Statement<'_>,
@@ -179,7 +178,6 @@ pub(super) fn verify<E: Extension>(
     deferred.finish(&plan, &roots)
 }
 
-/// Verifies that two headers commit to the same weights.
 pub(super) fn verify_link<E: Extension>(
     old: &Header,
     new: &Header,

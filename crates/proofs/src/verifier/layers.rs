@@ -19,20 +19,16 @@ use crate::header::Header;
 use crate::mle;
 use crate::model::{Architecture, Op, OpKind, Window};
 
-/// Claims made so far.
 pub(crate) struct Claims<E, V> {
     /// `(tensor, point, value)`.
     pub(crate) tensors: Vec<(usize, Vec<E>, V)>,
-    /// Claims on the weight commitment.
     pub(crate) weights: Vec<Claim<E, V>>,
 }
 
-/// Returns the witness block index of an operation's output.
 pub(crate) fn output_block(architecture: &Architecture, batch: usize, op: usize) -> Result<usize> {
     block(&commitment_layout::columns(architecture, batch), Column::Output(op))
 }
 
-/// Returns the block index of a witness column.
 pub(crate) fn block(columns: &[(Column, Block)], name: Column) -> Result<usize> {
     columns.iter().position(|(column, _)| *column == name).ok_or_else(super::layout_error)
 }

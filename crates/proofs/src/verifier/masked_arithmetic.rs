@@ -21,7 +21,6 @@ pub(crate) struct PadExpr<E> {
 }
 
 impl<E: Extension> PadExpr<E> {
-    /// A pad, times a factor.
     pub(super) fn pad(index: usize, factor: E) -> Self {
         Self { constant: E::ZERO, terms: vec![(index, factor)] }
     }
@@ -171,7 +170,6 @@ mod tests {
     /// A transformation applied to two messages before multiplying them.
     type Factors = dyn Fn(PadExpr<E>, PadExpr<E>) -> [PadExpr<E>; 2];
 
-    /// Evaluates `form` at `pads`.
     fn value(form: &PadExpr<E>, pads: &[E]) -> E {
         let (mut functional, mut target) = (vec![E::ZERO; pads.len()], E::ZERO);
         form.collect(E::ONE, &mut functional, &mut target);

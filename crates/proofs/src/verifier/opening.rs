@@ -140,7 +140,6 @@ pub(crate) fn reduce_to_combination<E: Extension, C: Channel<E>>(
     Ok(RowCombination { factors, combination })
 }
 
-/// Encodes `vector` and returns its codeword symbols at `positions`.
 pub(crate) fn encode_at<E: Extension>(
     vector: &[E],
     log_length: u32,

@@ -139,8 +139,10 @@ fn powers(x: F, log: usize) -> Vec<F> {
 }
 
 #[allow(clippy::too_many_arguments, reason = "one comparison of everything that was sent")]
-/// Checks the witness columns against the row combination plus `batching_challenge` times the linear test. The
-/// challenge is drawn after the two are sent, so one comparison checks both.
+/// Checks the witness columns against the row combination plus `batching_challenge` times the
+/// linear test, whose polynomial the prover sent as `test`. The challenge is drawn after the two
+/// are sent, so one comparison checks both. Several of the `positions` can share a witness leaf,
+/// and their `mask_roots` must then agree.
 pub(super) fn check_columns<E: Extension>(
     reader: &mut Reader<'_>,
     plan: &HidingParams,

@@ -45,6 +45,8 @@ pub(crate) fn run(control: OwnedFd, arguments: &[OsString]) -> io::Result<()> {
     for listener in listeners(proxy_ports)? {
         sockets::send_descriptors(&control, &[LISTENING, 0], &[listener.as_raw_fd()])?;
     }
+    // The signal proxy, outside the sandbox, first sends a zero and the signals to ignore. It may
+    // attach a link to a shared process's fork, which then replaces `command`.
     let mut greeting = Vec::new();
     let links = sockets::receive(&control, &mut greeting, 64).ok_or(io::ErrorKind::BrokenPipe)?;
     let forked = links.first().and_then(fork::admit);

@@ -3,6 +3,10 @@
 //! The command has its own session, so it cannot signal the user's other processes or inject
 //! terminal input. The proxy receives terminal signals on its behalf, and stops when it stops. The
 //! proxy also accepts the job's exec connections; see `maxwell.runtimes.command.job_listeners`.
+//!
+//! The proxy starts bubblewrap, which runs `init`, which starts the command. Over `control`, the
+//! proxy sends init a *greeting* with the signals to ignore, and then requests. Init sends events:
+//! LISTENING for each port of the HTTP proxy, STARTED or FAILED, and at last EXITED or KILLED.
 
 use std::convert::Infallible;
 use std::ffi::CString;

@@ -189,6 +189,9 @@ impl<E: Extension> Table<'_, E> {
         }
     }
 
+    /// Adds a product by tabulating both operands and taking inner products over the contracted
+    /// axes, which vary fastest. `kept` has the result's axes that are not bound beforehand. `left`
+    /// and `right` each hold an operand's table, and its offset for every index of `kept`.
     fn add_product(
         &mut self,
         product: &Product,

@@ -1,4 +1,8 @@
 //! Proves one lookup batch or constraint. This mirrors `Reduction` in `verifier/circuit.rs`.
+//!
+//! A batch of lookups is a sum of fractions that must be zero, which `gkr` proves. A constraint is
+//! an expression that must be zero, which is tested at a random point. Both end in *linear claims*:
+//! sums of `Term`s, each an evaluation of committed cells, which `batching` proves later.
 
 use super::{Assignment, batching, binding};
 use crate::circuit::Task;

@@ -54,7 +54,6 @@ fn indices(axes: &[Axis]) -> Vec<Index> {
     axes.iter().copied().map(Index::Axis).collect()
 }
 
-/// The channel axes of a model.
 #[derive(Clone, Copy)]
 pub(super) struct Axes {
     pub(super) width: Axis,
@@ -125,7 +124,6 @@ impl<'a> Builder<'a> {
         (Circuit::new(self.shapes, weights, &self.lookups, self.constraints), self.wires)
     }
 
-    /// Returns the axis of a tile's positions.
     pub(super) fn position(&self, tile: usize) -> Axis {
         Axis { name: "position", size: (self.positions - tile * TILE).min(TILE) }
     }

@@ -16,7 +16,6 @@ use crate::transformer::tables;
 use crate::transformer::wire::Site;
 
 impl Builder<'_> {
-    /// Appends a tile's position axis to the channel axes.
     fn with_position(&self, site: Site, channels: &[Axis]) -> Vec<Axis> {
         [channels, &[self.position(site.tile)]].concat()
     }
@@ -49,8 +48,9 @@ impl Builder<'_> {
         result
     }
 
-    /// Requires 0 ≤ `slack` ≤ `bound`, where the bound is below 2^32. Bounding the remainder of a
-    /// division or square root in this way leaves only the correctly rounded result.
+    /// Requires 0 ≤ `slack` ≤ `bound`, where the bound is below 2^32, by committing to `slack` and
+    /// to its `room` below the bound as unsigned values. The slack is the remainder of a division
+    /// or square root. For example, only `q = ⌊a / b⌋` keeps `a − q·b` from 0 to `b − 1`.
     pub(super) fn require_bounded(
         &mut self,
         site: Site,

@@ -1,4 +1,9 @@
 //! Attention over a key/value cache. `commit` and `advise` record values if a proof is being made.
+//!
+//! `attend` multiplies the queries by the keys, turns the products into weights (`softmax`), and
+//! sums the values by weight. It normalises last, by multiplying by the reciprocal of the total
+//! weight. The products have a row of `slots` entries for each position and head. Only the first
+//! `visible` entries count, because a decoder *masks* the keys of later positions.
 
 use rayon::prelude::*;
 
@@ -9,7 +14,6 @@ use crate::transformer::matmul::{self, Rows};
 use crate::transformer::tables::{EXCESS_UNIT, EXP, EXP_ROWS, MASK_DISTANCE};
 use crate::transformer::wire::Site;
 
-/// One layer's keys and values.
 #[derive(Default)]
 pub(super) struct LayerCache {
     /// One row per position.

@@ -41,7 +41,6 @@ pub(super) fn check_range(operation: Operation, values: &[i64], bits: usize) -> 
     Err(ProofError::Overflow(format!("a value of {operation} does not fit {bits} bits")))
 }
 
-/// Combines two equally long tensors.
 pub(super) fn zip_map(a: &[i64], b: &[i64], f: impl Fn(i64, i64) -> i64) -> Vec<i64> {
     a.iter().zip(b).map(|(a, b)| f(*a, *b)).collect()
 }
@@ -201,7 +200,6 @@ impl Pass<'_> {
         self.rescale(site, values, ROPE_SHIFT, ACTIVATION_BITS)
     }
 
-    /// Applies the last norm with its gain and bias.
     pub(super) fn last(&self, tile: usize, stream: &[i64]) -> Result<Vec<i64>> {
         let Engine { architecture, weights } = self.engine;
         let site = Operation::global("final_norm").on(tile);
