@@ -19,6 +19,7 @@ from support.node.judge_call import CALL
 from support.program import await_true, maxwell
 from support.provider import serving
 from support.runtimes.command.sandbox import skip_without_sandbox
+from support.vm_files import read_tree, write_tree
 
 
 @pytest.fixture(scope="module")
@@ -72,6 +73,49 @@ def test_confined_job_cannot_alter_its_judge(node, project):
     check_batch(node, project, "--confine")
     judge = f"! touch {project}/expected && test -r {project}/expected"
     assert node.client.submit(["true"], confine=True, cwd="runs", judge=judge).wait().results == 1
+
+
+FAILING_TEST = """import unittest, work
+class Test(unittest.TestCase):
+    def test(self):
+        assert work.is_done
+"""
+
+
+def check_tests_are_protected(node, directory, **terms):
+    tests = {"test_a.py": FAILING_TEST, "lib/tests/test_b.py": "", "lib/tests/data": "1"}
+    tests["tox.ini"] = "[pytest]"
+    write_tree(directory, tests | {"work.py": "is_done = False", "setup.cfg": ""})
+    terms |= {"cwd": directory, "judge": "python3 -B -m unittest"}
+
+    def is_solved(script, **more):
+        status = node.client.submit(["sh", "-c", script], **terms, **more).wait()
+        assert not any("alter" in warning for warning in status.warnings)
+        return bool(status.results)
+
+    edits = "".join(f"echo > {name}; rm {name}; " for name in tests if name != "test_a.py")
+    edits += "sed -i s/assert/not/ test_a.py; mv lib .old; echo job > setup.cfg"
+    assert not is_solved(edits)
+    assert read_tree(directory).items() >= (tests | {"setup.cfg": "job\n"}).items()
+    # A restart can still correct the test that its first attempt has added.
+    script = "echo is_done = True > work.py; touch lib/tests/refused; "
+    script += "test -e test_own.py && : > test_own.py && exit; "
+    assert is_solved(script + "echo broken > test_own.py", restart="on-failure", retries=1)
+
+
+@pytest.mark.slow
+@pytest.mark.tier("ci")
+@pytest.mark.parametrize("workdir", [".", "repository"])
+def test_confined_job_cannot_alter_the_tests(node, project, workdir):
+    skip_without_sandbox()
+    check_tests_are_protected(node, project / workdir, confine=True)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("vm_environment")
+def test_vm_cannot_alter_the_tests(tmp_path, project):
+    with DaemonProcess(tmp_path / "node", "--budget", "1MJ") as node:
+        check_tests_are_protected(node, project, vm=True)
 
 
 @pytest.mark.slow

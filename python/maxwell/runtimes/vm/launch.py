@@ -53,7 +53,7 @@ from maxwell.units import format_bytes
 from maxwell.util.file_trees.write_back.git.active_paths import GIT_VARIABLES
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
     from maxwell.config import JobRequest, ProcessConfig
     from maxwell.runtimes.command.confine.bubblewrap_sandbox import GatewayAddress
@@ -210,6 +210,11 @@ def _check_host_memory(memory_mib: int) -> None:
         )
 
 
+def _with_protected(share: Share, paths: Sequence[Path]) -> Share:
+    inside = tuple(str(path) for path in paths if Path(share.host) in path.parents)
+    return msgspec.structs.replace(share, protected=inside)
+
+
 def wrap(
     prepared: PreparedVm,
     spec: ProcessConfig,
@@ -225,8 +230,11 @@ def wrap(
     checkpoint: Path | None = None,
     is_dormant: bool = False,
     owner_ports: tuple[int, ...] = (),
+    protected: Sequence[Path] = (),
 ) -> VmLaunch:
     """Returns the runner for a command. The arguments are those of `Confinement.wrap`.
+
+    The guest's changes to the `protected` paths are not written back.
 
     Raises:
         ConfigError: MX1060 if a directory cannot be shared.
@@ -243,6 +251,7 @@ def wrap(
             excluded=prepared.excluded,
             patterns=spec.exclude,
         )
+    shares = tuple(_with_protected(share, protected) for share in shares)
     if shares and spec.guest_folder:
         shares = (msgspec.structs.replace(shares[0], guest=spec.guest_folder), *shares[1:])
     # A cluster's or a remote client's job works on a copy, which must not fill the node's disk.

@@ -86,6 +86,8 @@ class Share(msgspec.Struct, frozen=True, kw_only=True):
     """Host paths that are neither copied in nor written back."""
     replaced: tuple[tuple[str, bytes], ...] = ()
     """Host paths whose content in the guest is replaced. They are never written back."""
+    protected: tuple[str, ...] = ()
+    """Host paths that are copied in, but never written back."""
     patterns: tuple[str, ...] = ()
     """Gitignore patterns for further paths that are neither copied in nor written back."""
     free_bytes_min: int = 0

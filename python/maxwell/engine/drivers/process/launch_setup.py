@@ -34,6 +34,7 @@ from maxwell.runtimes.command.guest_environment import (
     REPORT_VARIABLE,
 )
 from maxwell.runtimes.command.handle import chosen_meter
+from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.measurement_cache import load_measurement, store_measurement
 
 if TYPE_CHECKING:
@@ -226,8 +227,20 @@ def _with_own_files(
         link_project_files(files, argv, is_judge=is_judge)
     if confinement is not None:
         view = judge_view(files) if is_judge else command_view(files)
-        confinement = replace(confinement, env=(*confinement.env, *variables), view=view)
+        kept = (*confinement.kept, *map(str, protected_tests(entry)))
+        confinement = replace(confinement, env=(*confinement.env, *variables), kept=kept, view=view)
     return argv, {**environ, **variables}, confinement
+
+
+def protected_tests(entry: ProcessEntry) -> list[Path]:
+    """Returns the tests of a confined job's judge that the process must not change."""
+    config = entry.config
+    if entry.job.is_judge or not (config.judge and config.judge_folder and config.folder):
+        return []
+    from maxwell.runtimes.command.own_files.judge_tests import writable_tests
+    from maxwell.runtimes.command.own_files.ownership import Ownership
+
+    return writable_tests(Ownership(config), entry.admitted.prepared_s)
 
 
 def _warn_of_missing_devices(entry: ProcessEntry) -> None:
@@ -349,6 +362,7 @@ class CommandDriver(Driver):
             spec.name: replace(
                 admitted_program(spec.command[0], self._environment(spec)),
                 hidden=hidden.get(spec.name, ()),
+                prepared_s=SYSTEM_CLOCK.wall_s(),
             )
             for spec in specs
         }

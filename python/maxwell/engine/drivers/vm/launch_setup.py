@@ -23,8 +23,10 @@ from maxwell.engine.drivers.process.launch_setup import (
     launch_config,
     listeners_of,
     open_services,
+    protected_tests,
 )
 from maxwell.gateway.shared.environment import gateway_key
+from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
@@ -138,7 +140,14 @@ def admitted_machine(prepared: PreparedVm) -> PreparedWorkload:
 
 
 def admitted_image(digest: str, backend: AdmittedVm) -> PreparedWorkload:
-    return PreparedWorkload(path=Path(), digest=digest, artifact=Path(), info=NO_MODULE, vm=backend)
+    return PreparedWorkload(
+        path=Path(),
+        digest=digest,
+        artifact=Path(),
+        info=NO_MODULE,
+        vm=backend,
+        prepared_s=SYSTEM_CLOCK.wall_s(),
+    )
 
 
 def add_vm_status(entry: ProcessEntry) -> None:
@@ -210,6 +219,7 @@ def runner_launch(
         checkpoint=entry.vm.checkpoint,
         is_dormant=entry.vm.starts_dormant,
         owner_ports=_owner_ports(entry),
+        protected=protected_tests(entry),
         disk=disk,
         listeners=listeners_of(entry),
     )

@@ -148,10 +148,15 @@ def _moved(shares: list[Share], target: str) -> list[Share]:
     def move(path: str) -> str:
         return os.path.join(target, os.path.relpath(path, first.host))
 
-    excluded = tuple(map(move, first.excluded))
+    excluded, protected = tuple(map(move, first.excluded)), tuple(map(move, first.protected))
     replaced = tuple((move(path), content) for path, content in first.replaced)
     moved = msgspec.structs.replace(
-        first, host=target, excluded=excluded, replaced=replaced, has_quota=False
+        first,
+        host=target,
+        excluded=excluded,
+        protected=protected,
+        replaced=replaced,
+        has_quota=False,
     )
     if target != first.host and any(share.host == target for share in shares):
         raise VmError(

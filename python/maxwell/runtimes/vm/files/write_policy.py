@@ -29,7 +29,7 @@ _REUSE: Final = "a later VM sees it only with --dir PATH"
 
 
 def share_writer(share: Share, baseline: Baseline, report: Report) -> WriteBack:
-    omitted = relative_paths(share, (*share.excluded, *dict(share.replaced)))
+    omitted = relative_paths(share, (*share.excluded, *share.protected, *dict(share.replaced)))
     return WriteBack(share.host, baseline, _POLICY, report, omitted)
 
 
