@@ -624,7 +624,8 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "this machine, so nothing was restored. Pass a copy of the original `node.key` with "
         "`maxwell restore --key FILE`. Maxwell never overwrites a different key; move that key or "
         "set MAXWELL_DATA_DIR. If the original key is lost, `--new-key` restores the node but "
-        "invalidates its grants."
+        "invalidates its grants and cancels unfinished jobs with environment variables. `maxwell "
+        "backup` needs the key to encrypt those."
     ),
     "MX2021": (
         "The TLS connection failed, the node's certificate could not be verified, or plain HTTP "

@@ -15,6 +15,7 @@ from maxwell.node.storage.backups import back_up, restore
 from maxwell.node.storage.database import Store
 from maxwell.records.segments import LogChunk
 from support.node.backed_up_daemon import call, running_daemon
+from support.program import await_true
 
 
 @pytest.fixture(scope="module")
@@ -50,11 +51,62 @@ def snapshot(root):
     return {path: path.is_file() and path.read_bytes() for path in root.rglob("*")}
 
 
-def test_backup_describes_its_contents(original):
-    assert "API keys" in original.output
+def test_backup_discloses_no_variables(original):
     assert "not included: signing key" in original.output
-    assert b"running-secret" in original.backup.read_bytes()
-    assert b"finished-secret" not in original.backup.read_bytes()
+    assert b"-secret" not in original.backup.read_bytes()
+
+
+def test_replaced_database_discloses_no_variables_and_can_be_restored(original, tmp_path):
+    state = tmp_path / "node"
+    for _ in range(2):
+        restore(state, original.backup, key_file=original.key)
+    disclosing = [path for path, data in snapshot(state).items() if data and b"-secret" in data]
+    assert disclosing == [state / "node.db"]
+    restore(tmp_path / "other", state / "node.db.replaced")
+    assert b"running-secret" in (tmp_path / "other/node.db").read_bytes()
+
+
+def test_backup_of_variables_needs_the_signing_key(original, tmp_path):
+    restore(tmp_path / "node", original.backup, key_file=original.key)
+    key_path().unlink()
+    with pytest.raises(MaxwellError, match="is not the node's signing key"):
+        back_up(tmp_path / "node", tmp_path / "b.db")
+    assert sorted(os.listdir(tmp_path)) == ["data", "node"]
+
+
+def test_damaged_variables_are_not_dropped_silently(original, tmp_path):
+    (backup := tmp_path / "b.db").write_bytes(original.backup.read_bytes())
+    with closing(sqlite3.connect(backup)) as database, database:
+        database.execute("UPDATE encrypted_rows SET value = substr(value, 2)")
+    with pytest.raises(MaxwellError, match="damaged"):
+        restore(tmp_path / "node", backup, key_file=original.key)
+    assert not (tmp_path / "node/node.db").exists()
+
+
+@pytest.mark.slow
+@pytest.mark.tier("ci")
+@pytest.mark.parametrize("has_key", [True, False])
+def test_jobs_continue_with_their_variables_or_not_at_all(tmp_path, has_key):
+    state, backup = tmp_path / "node", tmp_path / "b.db"
+    command = ["sh", "-c", 'test -e go || exec sleep 999; echo "$API_KEY" >> seen']
+    terms = {"env": {"API_KEY": "a-secret"}, "cwd": tmp_path, "restart": "on-failure"}
+    with running_daemon(state) as node:
+        node.submit(command, name="job", **terms)
+        node.submit(command, name="batch", count=3, parallel=1, **terms)
+        await_true("both run", lambda: node.process("batch").info().batch.active)
+        assert call("backup", backup, "--node", state).returncode == 0
+    assert b"a-secret" not in backup.read_bytes()
+    (tmp_path / "go").touch()
+    if not has_key:
+        key_path().unlink()
+    restored = call("restore", backup, "--node", state, *([] if has_key else ["--new-key"]))
+    assert (restored.returncode, "cancelled" in restored.stderr) == (0, not has_key)
+    with running_daemon(state) as node:
+        outcomes = {node.process(name).wait().outcome for name in ("job", "batch")}
+    if has_key:
+        assert (outcomes, (tmp_path / "seen").read_text()) == ({"finished"}, "a-secret\n" * 4)
+    else:
+        assert (outcomes, (tmp_path / "seen").exists()) == ({"killed"}, False)
 
 
 def test_databases_are_private_before_sqlite_opens_them(original, tmp_path, monkeypatch):

@@ -38,9 +38,10 @@ def state_directory(node: str | None) -> Path:
 def command(settings: Settings, *, file: Path | None, node: str | None) -> int:
     """Back up the state database of a running or stopped node to FILE.
 
-    The backup has mode 0600. It holds accounts, grants, usage and jobs, including the environment
-    variables of unfinished jobs, such as API keys, in plain text. It does not hold the signing key,
-    which `maxwell restore` needs, nor audit records, logs, job files, the API token or TLS keys.
+    The backup has mode 0600. It holds accounts, grants, usage and jobs. The environment variables
+    of unfinished jobs, such as API keys, are encrypted with the signing key. It does not hold that
+    key, which `maxwell restore` needs, nor audit records, logs, job files, the API token or TLS
+    keys.
 
     FILE defaults to maxwell-DATE-TIME.db in the current directory.
     """
@@ -52,7 +53,6 @@ def command(settings: Settings, *, file: Path | None, node: str | None) -> int:
     if not settings.quiet:
         for line in (
             f"backed up accounts, grants, usage and jobs to {target} (mode 0600)",
-            "keep it secret: it holds unfinished jobs' environments, including API keys",
             "not included: signing key, audit records, logs, job files, API token, TLS keys",
             f"restoring needs the signing key {format_public_key(public_key)}",
             "back up node.key separately; `maxwell key --json` shows its path",
@@ -72,7 +72,8 @@ def command(settings: Settings, *, file: Path | None, node: str | None) -> int:
 @click.option(
     "--new-key",
     is_flag=True,
-    help="Restore without the original signing key. Existing grants become invalid.",
+    help="Restore without the original signing key. Existing grants become invalid, and unfinished "
+    "jobs with environment variables are cancelled.",
 )
 @node_option
 @common_options
@@ -93,11 +94,13 @@ def restore(
 
     if key is not None and new_key:
         raise click.UsageError("--key and --new-key are mutually exclusive")
-    since, until, moved = backups.restore(
+    since, until, moved, cancelled = backups.restore(
         state_directory(node), file, key_file=key, new_key=new_key
     )
     if new_key:
         print_warning(f"grants that were not signed with {key_path()} are no longer valid")
+    if cancelled:
+        print_warning(f"jobs and batches cancelled for lack of their variables: {cancelled}")
     if moved is not None:
         print_warning(f"moved audit records signed with another key to {moved}")
     if not settings.quiet:

@@ -25,11 +25,13 @@ from maxwell.market.receipts.key import (
     format_public_key,
     install_key,
     key_path,
+    node_key,
     node_signer,
     read_private_key,
 )
 from maxwell.market.receipts.node_writer import LogPosition
 from maxwell.node.rpc.ledger_messages import OWN, Holding
+from maxwell.node.storage.backup_encryption import decrypt_rows, encrypt_rows
 from maxwell.node.storage.database import Store
 from maxwell.node.storage.redo_log import RedoLog, read_redo_file
 from maxwell.node.storage.state import BootRecord
@@ -122,13 +124,15 @@ class RollbackFence:
 def back_up(directory: Path, target: Path) -> bytes:
     """Copies the state database of a node, which may be running, to a new file with mode 0600.
 
-    The copy keeps the database's schema version, so the release that wrote it can restore it.
+    The copy keeps the database's schema version, so the release that wrote it can restore it. The
+    variables of unfinished jobs are encrypted before anything is written beside the target.
 
     Returns:
         The public half of the signing key that `restore` requires.
 
     Raises:
-        ConfigError: MX1000 if the directory has no database or the target exists.
+        ConfigError: MX1000 if the directory has no database or the target exists, MX2011 or MX1601
+            if the node's signing key is needed and unavailable.
         NodeError: MX2008 if the database cannot be read or the backup cannot be written, MX2009 if
             a newer release wrote it.
     """
@@ -141,14 +145,13 @@ def back_up(directory: Path, target: Path) -> bytes:
             raise ConfigError(
                 f"{target} already exists", hint="choose another path, or delete the file"
             )
-        with _temporary_copy(directory / DATABASE_FILE, target.parent) as temp_path:
-            with closing(Store(temp_path, keeps_version=True)) as copy:
-                rows = copy.table(_TABLE, DatabaseVersion)
-                rows[_BACKUP_KEY] = rows.load().get(_ROW, DatabaseVersion())
-                copy.commit()
+        with _temporary_copy(directory / DATABASE_FILE, directory) as temp_path:
+            _mark_as_backup(temp_path)
             back_up_owners(directory, temp_path)
             public_key = _public_key(temp_path)
-            temp_path.replace(target)
+            encrypt_rows(temp_path, public_key)
+            with _temporary_copy(temp_path, target.parent) as encrypted:
+                encrypted.replace(target)
     except OSError as error:
         raise NodeError(f"failed to write {target}: {error.strerror}", code="MX2008") from error
     return public_key
@@ -162,6 +165,8 @@ class RestoreResult(NamedTuple):
     """When the node last wrote to the database that was replaced."""
     moved_records: Path | None
     """The new location of audit records that were signed with another key."""
+    cancelled: int
+    """The number of jobs and batches whose variables could not be decrypted."""
 
 
 def restore(
@@ -173,7 +178,8 @@ def restore(
         directory: the node's state directory; created if missing.
         source: a backup; None accepts the database that is already in the directory.
         key_file: the backup's signing key, to install on this machine.
-        new_key: whether to continue with this machine's key if it is not the backup's.
+        new_key: whether to continue with this machine's key if it is not the backup's. That
+            cancels the unfinished jobs that have variables.
 
     Raises:
         ConfigError: MX1000 if there is no backup, MX2011 or MX1601 if its key is unavailable.
@@ -189,6 +195,8 @@ def restore(
             closing(StateDirectory(directory)) as state,
             _temporary_copy(origin, state.path) as temp_path,
         ):
+            signing_key = key.to_install or (node_key() if key.public else None)
+            cancelled = decrypt_rows(temp_path, signing_key, may_cancel=new_key)
             times = _pass_fence(temp_path, _read(state.path / FENCE_FILE))
             restore_owners(state.path, temp_path)
             key.install()
@@ -199,9 +207,26 @@ def restore(
             if source is not None and state.database.exists():
                 state.database.replace(state.path / REPLACED_DATABASE_FILE)
             temp_path.replace(state.database)
+            _encrypt_replaced(state.path / REPLACED_DATABASE_FILE)
     except OSError as error:
         raise NodeError(f"failed to restore {origin}: {error}", code="MX2008") from error
-    return RestoreResult(*times, moved)
+    return RestoreResult(*times, moved, cancelled)
+
+
+def _mark_as_backup(database: Path) -> None:
+    """Keeps a node from starting on a database until `restore` has accepted it."""
+    with closing(Store(database, keeps_version=True)) as store:
+        rows = store.table(_TABLE, DatabaseVersion)
+        rows[_BACKUP_KEY] = rows.load().get(_ROW, DatabaseVersion())
+        store.commit()
+
+
+def _encrypt_replaced(database: Path) -> None:
+    """Turns a replaced database into a backup, unless it is corrupt or from a newer release."""
+    if database.exists():
+        with suppress(NodeError, ConfigError):
+            _mark_as_backup(database)
+            encrypt_rows(database, b"")
 
 
 @contextmanager
