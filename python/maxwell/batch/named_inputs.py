@@ -39,8 +39,13 @@ _PROMPT_TOPIC: Final = re.compile(
 )
 """In these names, such a word says what a prompt asks for."""
 _PROMPT: Final = re.compile(
-    r"(prompt|instruction|(?<![a-z])system|template)[^/]*$|/(prompts|templates)/[^/]+$"
-    r"|\.(j2|jinja2?)$",
+    r"(prompt|instruction|(?<![a-z])system|template|rubric|criteria|guideline)[^/]*$"
+    r"|/(prompts|templates|rubrics)/[^/]+$|\.(j2|jinja2?|tmpl|mustache)$",
+    re.IGNORECASE,
+)
+_SETTINGS: Final = re.compile(
+    r"(config|settings|params|parameters)[^/]*$|/(configs?|settings)/[^/]+$"
+    r"|\.(ya?ml|toml|ini|cfg)$",
     re.IGNORECASE,
 )
 
@@ -63,8 +68,13 @@ def named_inputs(paths: NamedPaths, homes: Collection[Path]) -> list[str]:
 
 
 def is_prompt(path: str) -> bool:
-    """Returns whether an input's name says that it is a prompt."""
+    """Returns whether an input's name says that it is a prompt or a rubric."""
     return _PROMPT.search(path) is not None
+
+
+def is_settings(path: str) -> bool:
+    """Returns whether an input's name says that it holds settings."""
+    return _SETTINGS.search(path) is not None
 
 
 def _may_be_input(directory: str, name: str) -> bool:

@@ -467,19 +467,80 @@ def test_edited_prompt_makes_another_agent(run, name, source, words):
     assert {name for one in code["agents"] for name in one["files"]} == {"agent.py", "answers.py"}
 
 
-def test_edit_of_a_prompt_stops_the_batch(run):
-    Path("answers.py").write_text("ANSWER = open('prompt.txt').read()\n")
-    Path("prompt.txt").write_text("42")
+@pytest.mark.parametrize("name", ["prompt.txt", "settings.json", "agent.yaml"])
+def test_edit_of_a_prompt_or_of_settings_stops_the_batch(run, name):
+    Path("answers.py").write_text(f"ANSWER = open({name!r}).read()\n")
+    Path(name).write_text("42")
     Path("on-t1").write_text("true")
-    Path("on-t2").write_text("echo 7 > prompt.txt")
+    Path("on-t2").write_text(f"echo 7 > {name}")
 
     done = run.start("--parallel", "1", *JUDGE, *AGENT)
 
-    assert "the agent was edited during the batch (prompt.txt)" in done.err
+    assert f"the agent was edited during the batch ({name})" in done.err
     assert run.again("resume").code == 2
-    Path("prompt.txt").write_text("42")
+    Path(name).write_text("42")
     run.again("resume")
     assert run.scores() == ["solved"] * 4
+
+
+@pytest.mark.parametrize("name", ["rubric.md", "judge_prompt.txt", "grading.toml"])
+def test_edit_of_a_rubric_stops_the_batch_and_judges_again(run, name):
+    Path("judge.sh").write_text(f"grep -qxf {name}\n")
+    Path(name).write_text("41\n")
+    Path("on-t2").write_text(f"echo 42 > {name}")
+
+    done = run.start("--parallel=1", *JUDGE, *AGENT)
+
+    assert f"the judge was edited during the batch ({name})" in done.err
+    run.again("resume")
+    assert run.scores() == ["solved"] * 4
+    assert run.ran() == ["t1", "t2", "t3", "t4"]
+
+
+@needs_sandbox
+def test_any_input_that_confined_jobs_cannot_write_has_been_edited(run):
+    """The file's name says nothing, and it changes before any attempt has ended."""
+    gate = Path("gate").absolute()
+    gate.mkdir()
+    Path("n.txt").write_text("41")
+    Path("agent.sh").write_text(
+        f"cat $1; touch {gate}/waits; until test -e {gate}/open; do sleep 0.05; done\n"
+    )
+
+    def edit_once():
+        if (gate / "waits").exists() and not (gate / "open").exists():
+            Path("n.txt").write_text("42")
+            (gate / "open").touch()
+
+    file = Path("n.txt").absolute()
+    options = ("--confine", f"--dir={gate}", f"--dir={file}:ro", "--parallel=1", *JUDGE)
+    done = run.start(*options, "--", "sh", "agent.sh", file, invariant=edit_once)
+
+    assert "the agent was edited during the batch (n.txt)" in done.err
+    assert run.again("resume").code == 2
+
+
+def test_settings_that_a_crashed_attempt_did_not_write_are_work(run):
+    Path("answers.py").write_text(
+        "import sys\nANSWER, FILE = 42, 'a.yaml'\n"
+        "assert sys.argv[1] != 't1'\nopen(FILE, 'w').write(sys.argv[1])\n"
+    )
+    Path("a.yaml").write_text("from an earlier batch")
+
+    run.start("--parallel=1", *JUDGE, *AGENT)
+
+    assert run.scores() == ["unsolved", "solved", "solved", "solved"]
+
+
+def test_settings_that_a_task_asks_for_are_not_the_judges_input(run):
+    Path("tasks.csv").write_text("id,task\n" + "".join(f"t{n},Fix a.yaml\n" for n in range(1, 5)))
+    Path("judge.sh").write_text("grep -qx 42 a.yaml\n")
+    Path("a.yaml").write_text("broken")
+    Path("on-t2").write_text("echo 42 > a.yaml")
+
+    run.start("--parallel=1", *JUDGE, *AGENT)
+
+    assert run.scores() == ["unsolved", "solved", "solved", "solved"]
 
 
 def test_edited_data_of_the_judge_judges_again(run):

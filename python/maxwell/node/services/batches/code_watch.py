@@ -4,8 +4,8 @@ An edit of the agent or of the judge stops the batch, unless the judge has not b
 jobs that share a directory may write files that look like code. Such a file is recorded as their
 *work*, and is no longer watched.
 
-Nothing shows who has written an input. So any that changes during a run is work too, except for a
-prompt of the agent that has outlasted an attempt.
+Nothing shows who has written an input. So any that changes during a run is work too, unless the
+jobs cannot write it, or it is a prompt, a rubric or a settings file that has outlasted an attempt.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from msgspec.structs import replace
 from maxwell.batch.code_digests import file_digest, found_code
 from maxwell.batch.core.fair_chance import had_fair_chance
 from maxwell.batch.core.versions import describe_files, is_env_file
-from maxwell.batch.named_inputs import is_prompt
+from maxwell.batch.named_inputs import is_prompt, is_settings
 from maxwell.config.tasks import VARIABLE_PREFIX
 from maxwell.records.exit_causes import Cancellation
 from maxwell.runtimes.command.python_modules import read_text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from maxwell.batch.core.batch import Batch
     from maxwell.batch.core.versions import Code, Digests, TrackedCode
@@ -80,14 +80,14 @@ class CodeWatch:
 
     def before_judge(self, job: ProcessConfig) -> None:
         """Checks for edits that a job's command may have seen or made, before its judge starts."""
-        self._note_written_inputs()
+        self._note_written_inputs(job)
         self._note_agent_version(job)
         self._check_judge(job)
         self._judging.add(job.index)
 
     def checked_exit(self, job: ProcessConfig, exited: Process) -> Process:
         """Returns a job's final status. An edited judge loses its verdict, and stops the batch."""
-        self._note_written_inputs()
+        self._note_written_inputs(job)
         # A judge may have outlasted a restart of the node, which empties `_judging`.
         was_judged = job.index in self._judging or (exited.judging and exited.judging.has_verdict)
         if not was_judged and (exited.exit_code == 0 or had_fair_chance(job, exited)):
@@ -140,24 +140,32 @@ class CodeWatch:
 
     def _agent_edits(self) -> Digests:
         code = self._core.template.code
-        if code is None:
-            return {}
-        digests = ((path, self._digest(path)) for path in self._prompts(code))
-        prompts = {path: sha for path, sha in digests if sha not in ("", code.agent.inputs[path])}
-        return self._edits(code.agent, None) | prompts
+        return {} if code is None else self._edits(code.agent, None)
 
-    def _note_written_inputs(self) -> None:
-        """Records the inputs that have changed in this run as work, apart from edited prompts."""
+    def _note_written_inputs(self, job: ProcessConfig | None = None) -> None:
+        """Records the inputs that have changed in this run as work, if jobs may have done that."""
         code = self._core.template.code
         changed = {path for path in _inputs(code) if _state(path) != self._input_states.get(path)}
         if code is not None and changed:
-            self._update(code.with_work(changed.difference(self._prompts(code))))
+            work = (path for path in changed if not self._is_only_read(path, code, job))
+            self._update(code.with_work(work))
 
-    def _prompts(self, code: TrackedCode) -> list[str]:
-        """Returns the agent's prompts, once an attempt has shown that it does not write them."""
-        planned = [one for one in code.versions.agents if not one.is_unplanned]
-        has_attempt = self._scored() > planned[-1].scored_before
-        return [*filter(is_prompt, code.agent.inputs)] if has_attempt else []
+    def _is_only_read(self, path: str, code: TrackedCode, job: ProcessConfig | None) -> bool:
+        """Returns whether the jobs do not write an input, so that any change is an edit."""
+        config, cursor = job or self._core.config, self._core.cursor
+        if _is_out_of_reach(path, config):
+            return True
+        # Settings can also be a task's answer, which an attempt that has crashed did not write.
+        causes = cursor.scores.unsolved.causes if cursor.scores else {}
+        has_answer = bool(cursor.succeeded) or "wrong_answer" in causes
+        if not (is_prompt(path) or (is_settings(path) and has_answer)):
+            return False
+        if path in code.agent.inputs:
+            planned = [one for one in code.versions.agents if not one.is_unplanned]
+            return self._scored() > planned[-1].scored_before
+        if self._shares_directory and _is_told(path, config, code.agent.files | code.agent.inputs):
+            return False
+        return bool(cursor.has_judge_finished)
 
     def _check_judge(self, job: ProcessConfig | None) -> None:
         """Accepts an edited judge if it is unused and no file is gone; else sets `_judge_edit`."""
@@ -176,13 +184,19 @@ class CodeWatch:
             self._judge_edit = f"the judge was edited during the batch ({describe_files(edits)})"
 
     def _edits(self, tracked: Code, job: ProcessConfig | None) -> Digests:
-        """Returns the changed files, after recording those that are the jobs' work."""
+        """Returns the changed files and inputs, after recording those that are the jobs' work."""
         digests = ((path, self._digest(path)) for path in tracked.files)
         edits = {path: digest for path, digest in digests if digest != tracked.files[path]}
         code = self._core.template.code
-        if not (edits and code and self._shares_directory):
+        assert code is not None, "BUG: the code is gone"
+        for path, known in tracked.inputs.items():
+            digest = self._digest(path)
+            if digest not in ("", known) and self._is_only_read(path, code, job):
+                edits[path] = digest
+        if not (edits and self._shares_directory):
             return edits
-        work = [path for path in edits if _is_work(path, code, job or self._core.config)]
+        files = edits.keys() & tracked.files.keys()
+        work = [path for path in files if _is_work(path, code, job or self._core.config)]
         self._update(code.with_work(work))
         return {path: digest for path, digest in edits.items() if path not in work}
 
@@ -225,6 +239,13 @@ def _inputs(code: TrackedCode | None) -> list[str]:
     return [*code.agent.inputs, *(code.judge.inputs if code.judge else ())] if code else []
 
 
+def _is_out_of_reach(path: str, job: JobRequest) -> bool:
+    """An attempt with its own sandboxed directory can write only that and its `--dir`."""
+    file = Path(path).resolve()
+    writable = (entry.host.resolve() for entry in job.dirs if not entry.read_only)
+    return job.attempts_folder is not None and not any(map(file.is_relative_to, writable))
+
+
 def _is_work(path: str, code: TrackedCode, job: JobRequest) -> bool:
     """Returns whether a file that has changed is one that the jobs could have been told to write.
 
@@ -235,13 +256,23 @@ def _is_work(path: str, code: TrackedCode, job: JobRequest) -> bool:
     """
     if is_env_file(path):
         return False
-    name = rf"(?<![\w.-]){re.escape(os.path.basename(path))}"
+    name = _name_pattern(path)
     files = {*code.agent.files, *(code.judge.files if code.judge else ())} - {path}
     sources = (read_text(Path(file)) for file in files if file.endswith(".py"))
     if any(re.search(rf"""["'/]{name}["'](?!"|')""", source) for source in sources):
         return True
     if path in code.agent.files:
         return False
+    others = (file for file in code.agent.files if not file.endswith(".py"))
+    return path in code.rewritten or _is_told(path, job, others)
+
+
+def _is_told(path: str, job: JobRequest, files: Iterable[str]) -> bool:
+    """Returns whether a job's command, its task's values or one of `files` mentions a file."""
     texts = [*job.command, *(value for key, value in job.env if key.startswith(VARIABLE_PREFIX))]
-    texts += (read_text(Path(file)) for file in code.agent.files if not file.endswith(".py"))
-    return path in code.rewritten or any(re.search(rf"{name}\b", text) for text in texts)
+    texts += (read_text(Path(file)) for file in files)
+    return any(re.search(rf"{_name_pattern(path)}\b", text) for text in texts)
+
+
+def _name_pattern(path: str) -> str:
+    return rf"(?<![\w.-]){re.escape(os.path.basename(path))}"
