@@ -69,6 +69,8 @@ class Exchange(msgspec.Struct, frozen=True, kw_only=True, tag="exchange", tag_fi
     """The job's working directory, project and home, as it saw them."""
     difference: str = ""
     """Set in a process's first request that missed its unused replies: how it differs."""
+    server: str = ""
+    """Identifies the base URL that gave the reply; empty if unknown, or `withheld` if private."""
     request: Any = None
     """The body that the provider got, or the program's if the gateway answered it.
 

@@ -54,6 +54,7 @@ class Facts(msgspec.Struct, frozen=True, array_like=True):
     changes: tuple[RequestChange, ...] = ()
     directories: tuple[str, ...] = ()
     difference: str = ""
+    server: str = ""
 
 
 class Copies(msgspec.Struct, frozen=True, array_like=True):

@@ -21,6 +21,7 @@ from support.conformance.deployment import cli, spawn
 from support.conformance.function_project import column, project  # noqa: F401 - a fixture
 from support.program import HANG_S, assert_refused, await_true, descendants, kill
 from support.provider import serving
+from support.provider.server import KEYS
 from support.runtimes.command.sandbox import skip_without_sandbox
 
 ASK = """
@@ -151,6 +152,39 @@ def test_edited_prompt_is_paid_from_its_first_difference(user):
     done = user.run("second", "--replay=first")
     assert (done.code, user.calls) == (0, 4), done.err
     assert "answer one" in user.text("why quiz-1 --run=second")
+
+
+def test_replies_of_another_server_are_reused_only_offline(user):
+    """The mock also serves the same models below `/api`."""
+    user.run("first")
+    user.environ["OPENAI_BASE_URL"] = f"{user.provider.url}/api/v1"
+    user.environ["OPENAI_API_KEY"] = KEYS["openrouter"]
+
+    done = user.run("paid", "--replay=first")
+    assert (done.code, user.calls) == (0, 8), done.err
+    assert "another server" in user.text("why quiz-1 --run=paid")
+
+    user.run("offline", "--replay=first --total-spend-max=0")
+    assert user.replies("offline") == user.replies("first")
+    user.run("indirect", "--replay=offline")
+    assert user.calls == 8
+    user.run("same", "--replay=paid")
+    assert (user.calls, user.replies("same")) == (0, user.replies("paid"))
+
+
+def test_copy_does_not_identify_a_private_server(stranger, provider, tmp_path):
+    environ = {"OPENAI_BASE_URL": f"{provider.url}/api/v1", "OPENAI_API_KEY": KEYS["openrouter"]}
+    user = User(tmp_path / "other", provider, environ)
+    user.run("first")
+    user.text("report --run=first --share=copy")
+
+    lines = user.text("calls quiz --run=copy --transcript --json").splitlines()
+    assert {json.loads(line)["server"] for line in lines} == {"withheld"}
+    stranger.run("mine", f"--replay={user.project}/copy --total-spend-max=0 --confine")
+    assert stranger.replies("mine") == user.replies("first")
+    stranger.environ = stranger.environ | provider.environ("openai")
+    stranger.run("paid", f"--replay={user.project}/copy --confine")
+    assert stranger.calls == 8
 
 
 def test_variants_and_repetitions_keep_their_own_replies(user):

@@ -35,6 +35,7 @@ from maxwell.batch.publishing.withholding import (
 from maxwell.config.redaction import REDACTED
 from maxwell.config.variants import added_columns
 from maxwell.errors import ConfigError
+from maxwell.gateway.shared.server_identity import public_identity
 from maxwell.records.api.models import Process
 from maxwell.records.api.output_text import mark
 from maxwell.records.api.task_outputs import was_judged
@@ -169,6 +170,7 @@ class Publication:
             changes=self.converted(exchange.changes, tuple[RequestChange, ...]),
             directories=tuple(map(self.masker.text, exchange.directories)),
             difference="",  # Its excerpts may cut a secret in two.
+            server=public_identity(exchange.server),
             **self.masker.record(texts),
         )
 

@@ -156,6 +156,8 @@ class Replay(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_judge: bool = False
     is_offline: bool = False
     """Whether no request may reach a provider."""
+    compares_servers: bool = False
+    """Whether a reply must be from the present server. An attempt may continue with another."""
     used: frozenset[str] = frozenset()
     """The `Reuse.exchange` of the replies that an earlier worker has given."""
 

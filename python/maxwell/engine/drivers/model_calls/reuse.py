@@ -25,6 +25,7 @@ def replay_of(journal: Journal, entry: ProcessEntry, environ: Mapping[str, str])
         directories=_directories(entry.config, environ),
         is_judge=entry.job.is_judge,
         is_offline=(entry.owner or entry).config.is_offline,
+        compares_servers=entry.config.replay is not None and not entry.config.is_offline,
     )
 
 

@@ -31,6 +31,7 @@ _KEPT_BYTES_MAX: Final = 256 << 20
 _FIGURE_MAX: Final = 1 << 47
 """Over a day in nanoseconds. Many such figures still add up within 64 bits."""
 _QUOTED: Final = "the recorded reply quotes a path, a time or an address that has changed"
+_OTHER_SERVER: Final = "the recorded reply is from another server, or from an undisclosed one"
 
 _Key = tuple[str, str, tuple[bytes, ...]]
 """A request's provider, path and `Shape.parts`."""
@@ -88,14 +89,18 @@ class RecordedReplies:
     def is_empty(self) -> bool:
         return not self._unused
 
-    def take(self, provider: str, path: str, request: object) -> Match | str:
+    def take(self, provider: str, server: str, path: str, request: object) -> Match | str:
         """Removes the reply to a request. For the first that has none, it returns the reason."""
         asked = self._shaper.shape(request)
         if (replies := self._unused.get(key := (provider, path, asked.parts))) is None:
             return "" if self._has_explained else self._explained(self._difference(key, asked))
-        first = replies.pop(0)
+        if self._replay.compares_servers:
+            replies[:] = (one for one in replies if one.exchange.server in ("", server))
+        first = replies.pop(0) if replies else None
         if not replies:
             del self._unused[key]
+        if first is None:
+            return "" if self._has_explained else self._explained(_OTHER_SERVER)
         reply = msgspec.json.decode(first.reply)
         reply = first.shaper.adapted_reply(reply, first.shape, asked)
         if reply is None:

@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.gateway.shared.providers import BEDROCK
+from maxwell.gateway.shared.server_identity import server_identity
 from maxwell.gateway.worker.loops.replies import Reply
 from maxwell.gateway.worker.parsing.json_values import as_object, as_objects
 from maxwell.gateway.worker.protocols.bedrock import count_headers
@@ -116,7 +117,9 @@ class Replayer:
             self._replies = RecordedReplies(self._setup.replay)
         if self._replies.is_empty:
             return ""
-        return self._replies.take(route.provider, route.path, body_value(self._mask.request(data)))
+        server = server_identity(self._setup.providers[route.provider])
+        request = body_value(self._mask.request(data))
+        return self._replies.take(route.provider, server, route.path, request)
 
     def _allows(self, conversation: ConversationCall, earlier: Exchange) -> bool:
         """Returns False if a conversation has been refused, or its limit does not cover a reply."""

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from maxwell.gateway.shared.billing_ipc import TranscriptPart
 from maxwell.gateway.shared.error_responses import Refusal
+from maxwell.gateway.shared.server_identity import public_identity, server_identity
 from maxwell.gateway.worker.parsing.large_requests import requested_model
 from maxwell.gateway.worker.transcripts.key_mask import SECRET_BYTES_MAX, KeyMask
 from maxwell.gateway.worker.transcripts.streamed_reply import StreamedReply
@@ -43,6 +44,7 @@ class Recorder:
         self._channel, self._job = channel, job
         self._mask = KeyMask(setup.providers.values())
         self._directories = setup.replay.directories
+        self._setup = setup
         self._encoder: TranscriptEncoder | None = TranscriptEncoder()
 
     def restart(self, *, is_on: bool) -> None:
@@ -54,6 +56,11 @@ class Recorder:
     def begin(self, route: Route) -> Recording | None:
         """Returns the recording for a request to a billed endpoint, unless recording is off."""
         return None if self._encoder is None or route.api is None else Recording(self, route)
+
+    def server_of(self, route: Route) -> str:
+        """Returns `Exchange.server`. A tenant reads it, and must not learn the node's addresses."""
+        identity = server_identity(self._setup.providers[route.provider])
+        return public_identity(identity) if self._setup.is_key_or_tenant else identity
 
     async def drain(self) -> None:
         """Waits until the engine has a large record, so that the job cannot exit before it."""
@@ -164,6 +171,7 @@ class Recording:
             is_given_up=is_given_up,
             truncated=call.truncated,
             changes=call.changes,
+            server=self._recorder.server_of(self._route),
         )
         sent, self._sent, self._body, self.stream = self._sent, None, b"", None
         self._is_answered = not is_withheld
@@ -185,6 +193,7 @@ class Recording:
             is_reusable=True,
             is_reused=True,
             truncated=earlier.truncated,
+            server=earlier.server,
         )
         await self._conclude(reply, facts)
 
