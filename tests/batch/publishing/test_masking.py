@@ -193,6 +193,17 @@ def test_other_bytes_stay_as_they_are(seed):
     assert masker_of("correct horse").pieces(pieces) == pieces
 
 
+@pytest.mark.parametrize("encode", [bytes.decode, *DIGITS, lambda data: data.hex("\n")])
+def test_secret_that_is_the_whole_text_is_found_before_and_after_masking(encode):
+    masker, text = masker_of("Zq81hunter22"), encode(b"Zq81hunter22")
+    for _ in range(2):
+        with pytest.raises(SecretFound):
+            masker.require_clean(text.encode(), "a log")
+        with pytest.raises(SecretFound):
+            masker.require_clean_record({"labels": {text: 0}}, "a record")
+        assert masker.text(text).strip() == "***"
+
+
 def test_secret_across_the_chunks_of_a_long_text_is_masked():
     start = b"." * ((1 << 20) - 4)
     assert masker_of("correct-horse").pieces([start + b"correct-horse."]) == [start + b"***."]

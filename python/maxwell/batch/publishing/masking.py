@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 
     from maxwell.records.private_terms import Fingerprint, PrivateTerms
 
-_CACHE_CHARS_MAX: Final = 32 << 20
-_CACHE_ENTRY_CHARS: Final = 200
+_CACHE_BYTES_MAX: Final = 32 << 20
+_CACHE_ENTRY_BYTES: Final = 200
 _FIXED_FIELDS: Final = frozenset({
     "schema", "state", "kind", "outcome", "cause", "verdict", "obstacle", "error_kind", "restart",
     "setback", "blocker", "goal", "provenance", "score", "action", "reached_limit",
@@ -71,17 +71,20 @@ class Masker:
         self, terms: PrivateTerms, *, lacks_secrets: bool = False, public: Container[bytes] = ()
     ) -> None:
         self.search: Final = Search(terms)
+        self._has_secrets = bool(terms.secrets)
         self._public = public
         self._forms = (_JOB_KEY, *(_LIKELY_SECRETS if lacks_secrets else ()))
-        self._cache: dict[str, str] = {}
-        """Each request of a conversation repeats the texts of the one before."""
-        self._cached_chars = 0
+        self._cache: dict[bytes, list[tuple[int, int, bytes]]] = {}
+        """The masks of recent texts, which recur in each later request and in the final check."""
+        self._cached_bytes = 0
 
     def secrets_in(self, data: bytes) -> Iterator[Fingerprint]:
         return (hit.found for hit in self.search.hits(data) if not hit.is_path)
 
     def require_clean(self, data: bytes, place: str) -> None:
         """Raises `SecretFound` if the data has a secret."""
+        if not self._has_secrets or self._cache.get(data) == []:
+            return
         for secret in self.secrets_in(data):
             raise SecretFound(
                 f"wrote nothing, because {secret.name} cannot be masked in {place}",
@@ -92,18 +95,20 @@ class Masker:
 
     def require_clean_record(self, record: Any, place: str, field: str = "") -> None:  # noqa: ANN401 - JSON
         """Raises `SecretFound` if one of Maxwell's records has a secret, also in a name."""
+        if not self._has_secrets:
+            return
         if isinstance(record, str):
             if self.text(record) != record:
                 self.require_clean(text_bytes(record), f"{place}, field {field!r}")
-        elif isinstance(record, list | tuple):
+        elif isinstance(record, (list, tuple)):
             for item in cast("Sequence[Any]", record):
                 self.require_clean_record(item, place, field)
         elif isinstance(record, dict):
-            for key, item in cast("dict[Any, Any]", record).items():
-                if field in _TEXT_KEYS or field == "vary":
-                    self.require_clean_record(key, place, field)
-                if not (_lacks_text(item) or key in _FIXED_FIELDS):
-                    self.require_clean_record(item, place, key)
+            fields = cast("dict[Any, Any]", record)
+            if field in _TEXT_KEYS or field == "vary":
+                self.require_clean_record(list(fields), place, field)
+            for key in _free_fields(fields):
+                self.require_clean_record(fields[key], place, key)
 
     def pieces(self, pieces: Sequence[bytes]) -> list[bytes]:
         """Masks the parts of one text. A mask goes to the part in which its secret begins."""
@@ -127,12 +132,7 @@ class Masker:
     def text(self, text: str) -> str:
         if len(text) < WINDOW_BYTES and text.isascii():
             return text
-        if (masked := self._cache.get(text)) is None:
-            if self._cached_chars > _CACHE_CHARS_MAX:
-                self._cache, self._cached_chars = {}, 0
-            masked = self._cache[text] = self._texts([text])[0]
-            self._cached_chars += len(text) + _CACHE_ENTRY_CHARS
-        return masked
+        return self._texts([text])[0] if self._masks(text_bytes(text)) else text
 
     def record(self, record: Any, field: str = "") -> Any:  # noqa: ANN401 - JSON
         """Masks the free text in one of Maxwell's own records."""
@@ -144,13 +144,14 @@ class Masker:
             return [self.record(item, field) for item in cast("list[Any]", record)]
         if not isinstance(record, dict):
             return record
+        fields = cast("dict[str, Any]", record)
         masked: dict[str, Any] = {}
-        for key, item in cast("dict[str, Any]", record).items():
-            if field in _TEXT_KEYS:
+        if field in _TEXT_KEYS:
+            for key, item in fields.items():
                 _add_entry(masked, self.record(key), self.record(item))
-            else:
-                is_kept = _lacks_text(item) or key in _FIXED_FIELDS or key in _NAME_FIELDS
-                masked[key] = item if is_kept else self.record(item, key)
+        else:
+            keys = (key for key in _free_fields(fields) if key not in _NAME_FIELDS)
+            masked = fields | {key: self.record(fields[key], key) for key in keys}
         if masked.get("error") and masked.get("cause", "exited") not in ("exited", "wrong_answer"):
             start, space, word = masked["error"].rpartition(" ")  # A kill may have cut it short.
             if self.search.may_begin_in(text_bytes(word)):
@@ -192,6 +193,14 @@ class Masker:
 
     def _masks(self, data: bytes) -> list[tuple[int, int, bytes]]:
         """Returns disjoint ranges in order, each with its replacement."""
+        if (masks := self._cache.get(data)) is None:
+            if self._cached_bytes > _CACHE_BYTES_MAX:
+                self._cache, self._cached_bytes = {}, 0
+            masks = self._cache[data] = self._find_masks(data)
+            self._cached_bytes += len(data) + (1 + len(masks)) * _CACHE_ENTRY_BYTES
+        return masks
+
+    def _find_masks(self, data: bytes) -> list[tuple[int, int, bytes]]:
         found = [
             (hit.start, hit.end, hit.found.name if hit.is_path else REDACTED)
             for hit in self.search.hits(data)
@@ -231,8 +240,13 @@ def credentials(data: bytes) -> Iterator[re.Match[bytes]]:
             end = start + 1
 
 
-def _lacks_text(item: object) -> bool:
-    return not item or type(item) is int
+def _free_fields(record: dict[str, Any]) -> list[str]:
+    """Returns the keys of the fields that may hold free text."""
+    return [
+        key
+        for key, item in record.items()
+        if item and type(item) is not int and key not in _FIXED_FIELDS
+    ]
 
 
 def _add_entry(entries: dict[str, Any], key: str, value: Any) -> None:  # noqa: ANN401 - JSON

@@ -53,8 +53,10 @@ _AS_BASE64: Final = bytes(
 )
 _BASE64_RUN: Final = re.compile(rb"[\w+/\r\n-]{6}")
 _HEX_RUN: Final = re.compile(rb"[0-9a-fA-F][0-9a-fA-F\r\n]{7,}")
+_IS_HEX: Final = bytes(chr(byte) in string.hexdigits for byte in range(256))
 _LONGER_NAME: Final = re.compile(rb"[\w-]|\.\w")
-_WINDOW_MASK: Final = np.uint64((1 << 8 * WINDOW_BYTES) - 1)
+_WINDOW: Final = np.dtype(f"<u{WINDOW_BYTES}")
+_ANCHOR_SHIFT: Final = np.uint64(64 - ANCHOR_BITS)
 
 
 class Hit(NamedTuple):
@@ -84,10 +86,13 @@ class Search:
         self._is_anchor = np.zeros(1 << ANCHOR_BITS, dtype=np.bool_)
         self._is_anchor[list(self._by_anchor)] = True
         self.length_max: Final = max((hit.found.length for hit in wanted), default=0)
+        self._length_min = min((hit.found.length for hit in wanted), default=0)
 
     def hits(self, data: bytes) -> Iterator[Hit]:
         """Yields every occurrence, in no order, and possibly more than once."""
-        for start in range(0, len(data) if self._by_anchor else 0, _CHUNK_BYTES):
+        if not self._by_anchor or len(data) < self._length_min:  # No encoding shortens a text.
+            return
+        for start in range(0, len(data), _CHUNK_BYTES):
             chunk = data[start : start + _CHUNK_BYTES + _GROWTH_MAX * self.length_max]
             for hit in self._escaped(chunk, _LAYERS_MAX, set()):
                 yield hit.at(start + hit.start, start + hit.end)
@@ -129,6 +134,8 @@ class Search:
             yield from _before_deleting(hits, _LINE_BREAKS, data)
 
     def _in_hex(self, data: bytes) -> Iterator[Hit]:
+        if b"\1" * 2 * self._length_min not in data.translate(_IS_HEX, _LINE_BREAKS):
+            return  # No run is long enough, which this finds out much sooner than `_HEX_RUN`.
         for run in _HEX_RUN.finditer(data):
             digits = run[0].translate(None, _LINE_BREAKS)
             for offset in (0, 1):
@@ -138,15 +145,17 @@ class Search:
                     for hit in _before_deleting(hits, _LINE_BREAKS, run[0]):
                         yield hit.at(run.start() + hit.start, run.start() + hit.end)
 
-    def _anchors(self, data: bytes) -> NDArray[np.uint64]:
+    def _anchors(self, data: bytes) -> NDArray[np.int64]:
         """Returns the anchor at each offset, by the formula of `PrivateTerms.fingerprint`."""
         count = max(0, len(data) - WINDOW_BYTES + 1)
-        windows: NDArray[np.uint64] = np.ndarray((count,), "<u8", data + bytes(8), strides=(1,))
-        return (windows & _WINDOW_MASK) * self._multiplier >> np.uint64(64 - ANCHOR_BITS)
+        anchors = np.ndarray((count,), _WINDOW, data, strides=(1,)).astype(np.uint64)
+        anchors *= self._multiplier
+        anchors >>= _ANCHOR_SHIFT
+        return anchors.view(np.int64)  # NumPy would copy unsigned indices.
 
     def _exact(self, data: bytes) -> Iterator[Hit]:
         anchors = self._anchors(data)
-        for start in self._is_anchor[anchors].nonzero()[0].tolist():
+        for start in self._is_anchor.take(anchors).nonzero()[0].tolist():
             for wanted in self._by_anchor[int(anchors[start])]:
                 end = start + wanted.found.length
                 if self._terms.digest(data[start:end]) == wanted.found.digest:

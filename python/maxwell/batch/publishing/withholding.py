@@ -70,7 +70,7 @@ def without_judge_quotes(record: Any, own_error: str | None = None) -> Any:  # n
         if cause == "wrong_answer" and fields.get("exit_code"):
             fields["reason"] += f" with exit code {fields['exit_code']}"
     for key, item in fields.items():
-        if item and isinstance(item, dict | list):
+        if item and isinstance(item, (dict, list)):
             fields[key] = without_judge_quotes(item, own_error)
     return fields
 
