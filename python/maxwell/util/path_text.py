@@ -7,17 +7,43 @@ from __future__ import annotations
 
 import errno
 import os
-from contextlib import suppress
-from functools import lru_cache
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from functools import lru_cache, wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Generator, Iterator
 
 _SYMLINKS_MAX: Final = 40
 """The kernel's limit on symlinks in one path lookup."""
 _NO_LINK: Final = frozenset({errno.EINVAL, errno.ENOENT, errno.ENOTDIR, errno.ELOOP})
+_answers: Final = ContextVar[dict[object, Any] | None]("answers", default=None)
+
+
+@contextmanager
+def single_pass() -> Generator[None]:
+    """Makes each `once_per_pass` function keep its answers until the block ends.
+
+    The block must not wait, or change what those functions read, such as symlinks.
+    """
+    with _answers.set({}):
+        yield
+
+
+def once_per_pass[T](read: Callable[[str], T]) -> Callable[[str], T]:
+    """Decorates a function that examines a path. Outside a `single_pass`, it always runs."""
+
+    @wraps(read)
+    def answer(path: str) -> T:
+        if (answers := _answers.get()) is None:
+            return read(path)
+        if (key := (read, path)) not in answers:
+            answers[key] = read(path)
+        return answers[key]
+
+    return answer
 
 
 @lru_cache(maxsize=1_024)
@@ -81,6 +107,7 @@ def resolve_links(path: str) -> tuple[str, dict[str, str]]:
     return current or "/", links
 
 
+@once_per_pass
 def _link_target(path: str) -> str:
     try:
         return os.readlink(path)

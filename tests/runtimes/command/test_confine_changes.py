@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from maxwell.runtimes.command.confine.bubblewrap_sandbox import Confinement
 from maxwell.runtimes.command.confine.private_paths import SecretScan
 from maxwell.util.path_text import real_path
 from support.program import HANG_S
@@ -98,6 +99,30 @@ def test_real_path_agrees_with_the_standard_library(root, name):
     (root / "up").symlink_to("./a/b/../")
     (root / "far").symlink_to(root / "up/b")
     assert real_path(f"{root}/{name}") == os.path.realpath(f"{root}/{name}")
+
+
+def plan_in(work):
+    environ = {"PATH": os.defpath}
+    confinement = Confinement(kept=("kept",))
+    return confinement.wrap(["true"], environ=environ, cwd=work, gateway_address=None)[2].mounts
+
+
+def test_plan_examines_each_path_for_a_link_once(root, monkeypatch):
+    skip_without_sandbox()
+    examined, readlink = [], os.readlink
+    monkeypatch.setattr(os, "readlink", lambda path: examined.append(path) or readlink(path))
+    plan_in(root)
+    assert examined.count(str(root)) == 1
+
+
+def test_next_plan_sees_a_new_link_and_a_new_key(root):
+    skip_without_sandbox()
+    assert plan_in(root).is_writable(root / "a/b")
+    (root / "kept").symlink_to("a/b")
+    (root / ".env").write_text("OPENAI_API_KEY=sk-0123456789abcdefghij\n")
+    mounts = plan_in(root)
+    assert not mounts.is_writable(root / "a/b")
+    assert mounts.files == [b"OPENAI_API_KEY=\n"]
 
 
 @pytest.mark.slow

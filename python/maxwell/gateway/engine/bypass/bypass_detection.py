@@ -27,6 +27,7 @@ from maxwell.gateway.shared.environment import (
     without_keys,
 )
 from maxwell.gateway.shared.providers import BEDROCK, PROVIDERS, SERVERS_VARIABLE, server_variables
+from maxwell.util.path_text import parents_of, real_path
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
@@ -267,7 +268,7 @@ def env_files(cwd: Path, argv: Sequence[str]) -> Iterator[Path]:
 
 def _env_files(cwd: Path, argv: Sequence[str]) -> Iterator[Path]:
     starts = dict.fromkeys(_start_directories(cwd, argv))
-    parents = dict.fromkeys(up for at in starts for up in islice(_parents(at), _DIRECTORIES_MAX))
+    parents = dict.fromkeys(up for at in starts for up in islice(parents_of(at), _DIRECTORIES_MAX))
     seen: set[tuple[int, int]] = set()
     for directory in islice(starts | parents, _DIRECTORIES_MAX):
         names: set[str] = set(COMMON_ENV_FILES)
@@ -276,7 +277,7 @@ def _env_files(cwd: Path, argv: Sequence[str]) -> Iterator[Path]:
                 listed = (entry.name for entry in islice(entries, _ENTRIES_MAX))
                 names.update(filter(ENV_FILE_NAME.fullmatch, listed))
         for name in sorted(names)[:_FILES_MAX]:
-            if not os.access(path := os.path.join(directory, name), os.F_OK):
+            if not os.access(path := f"{directory.rstrip('/')}/{name}", os.F_OK):
                 continue  # This is several times as fast as an exception.
             with suppress(OSError):
                 status = os.stat(path)
@@ -285,12 +286,6 @@ def _env_files(cwd: Path, argv: Sequence[str]) -> Iterator[Path]:
                 if is_loadable and identity not in seen and not _NOT_LOADED.search(name):
                     seen.add(identity)
                     yield Path(path)
-
-
-def _parents(directory: str) -> Iterator[str]:
-    """Yields the ancestors of a real path, nearest first."""
-    while directory != (directory := os.path.dirname(directory)):
-        yield directory
 
 
 def _start_directories(cwd: Path, argv: Sequence[str]) -> Iterator[str]:
@@ -306,7 +301,7 @@ def _start_directories(cwd: Path, argv: Sequence[str]) -> Iterator[str]:
             with suppress(OSError, ValueError):  # most arguments are not paths
                 path = os.path.join(cwd, name)
                 is_directory = stat.S_ISDIR(os.stat(path).st_mode)
-                yield os.path.realpath(path if is_directory else os.path.dirname(path))
+                yield real_path(path if is_directory else os.path.dirname(path))
 
 
 def join_names(names: Iterable[str]) -> str:

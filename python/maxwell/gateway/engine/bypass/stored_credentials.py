@@ -42,6 +42,7 @@ from maxwell.gateway.engine.bypass.bypass_detection import (
 )
 from maxwell.gateway.shared.environment import AGENTS, is_skipped
 from maxwell.gateway.shared.providers import ANTHROPIC, server_variables
+from maxwell.util.path_text import as_path, parents_of, real_path
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -109,8 +110,8 @@ class StoredCredentials:
 
     def search(self, environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) -> None:
         """Fills in the attributes. It does a bounded amount of work, and never raises."""
-        cwd = Path(os.path.realpath(cwd))
-        home = Path(environ.get("HOME") or os.path.expanduser("~"))
+        cwd = as_path(real_path(cwd))
+        home = as_path(environ.get("HOME") or os.path.expanduser("~"))
         self.anthropic_login = _anthropic_login(environ, cwd, home)
         self.opencode_login = _opencode_login(environ, cwd, home)
         self.has_cloud_credentials = _has_cloud_credentials(environ, cwd, home)
@@ -234,7 +235,8 @@ def _settings_files(
 def _candidates(
     environ: Mapping[str, str], cwd: Path, home: Path
 ) -> Iterator[tuple[str, SettingsFile]]:
-    for directory in dict.fromkeys(map(str, (cwd, home, *islice(cwd.parents, _PARENTS_MAX)))):
+    parents = islice(parents_of(str(cwd)), _PARENTS_MAX)
+    for directory in dict.fromkeys((str(cwd), str(home), *parents)):
         yield from ((f"{directory}/{file.path}", file) for file in PROJECT_FILES)
     yield from ((f"{home}/{file.path}", file) for file in USER_FILES)
     yield from ((file.path, file) for file in SYSTEM_FILES)

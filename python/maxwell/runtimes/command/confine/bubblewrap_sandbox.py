@@ -52,7 +52,7 @@ from maxwell.runtimes.command.supervisor_protocol import (
     SANDBOX_VARIABLES,
 )
 from maxwell.util.cache_dir import cache_dir
-from maxwell.util.path_text import as_path, real_path
+from maxwell.util.path_text import as_path, real_path, single_pass
 from maxwell.util.price_directory import price_directory
 from maxwell.util.user_file_io import is_present
 
@@ -105,6 +105,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
     hidden: tuple[str, ...] = ()
     view: ProjectView | None = None
 
+    @single_pass()
     def wrap(
         self,
         argv: Sequence[str],
@@ -135,7 +136,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
                 system lacks sandbox support.
             ModuleError: MX1105 if the program is not found.
         """
-        directory = Path(os.path.realpath(cwd or Path.cwd()))
+        directory = as_path(real_path(os.fspath(cwd or Path.cwd())))
         gateway = (
             {} if gateway_address is None else gateway_variables(environ) | retained_keys(environ)
         )
@@ -163,10 +164,10 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             defaults |= _expose_uv(mounts, environ)
         if uses_uv(view):
             defaults |= show_uv_project(mounts, view.home, environ)
-        hidden = {*map(Path, self.hidden), *view.hidden, *batch_runs(mounts.directories)}
+        hidden = {*map(as_path, self.hidden), *view.hidden, *batch_runs(mounts.directories)}
         _hide_files(mounts, sorted(hidden))
         for path in (sys.prefix, *self.kept):
-            mounts.protect(directory / path)
+            mounts.protect(os.path.join(directory, path))
         _protect_own_data(mounts)
         if not mounts.is_visible(mounts.follow(program.path)):
             raise ConfigError(
@@ -175,11 +176,11 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
                 hint="move the program into the working directory, or mount its directory "
                 "with --dir DIR:ro",
             )
-        mounts.mount(Path(SUPERVISOR_PATH), _INIT)
+        mounts.mount(as_path(SUPERVISOR_PATH), _INIT)
         if gateway_address is not None:
             mounts.mount(gateway_address.socket, _SOCKET)
         if os.path.isfile(AGENT_PROGRAM):
-            mounts.mount(Path(AGENT_PROGRAM), _AGENT)
+            mounts.mount(as_path(AGENT_PROGRAM), _AGENT)
         if listeners.exec_socket:  # Hide the exec sockets of all jobs.
             mounts.conceal(Path(listeners.exec_socket).parent)
         expose_gpus(mounts, gpu_minors)
@@ -289,5 +290,5 @@ def _base_python() -> str:
     The launcher of `maxwell guest` needs no packages, so Maxwell's own need not be mounted.
     """
     version = f"python{sys.version_info.major}.{sys.version_info.minor}"
-    base = Path(sys.base_exec_prefix, "bin", version)
-    return str(base) if base.exists() else sys.executable
+    base = os.path.join(sys.base_exec_prefix, "bin", version)
+    return base if os.path.exists(base) else sys.executable

@@ -24,7 +24,7 @@ from maxwell.gateway.engine.bypass.bypass_detection import (
     read_regular_file,
 )
 from maxwell.gateway.shared.providers import SERVERS_VARIABLE, server_variables
-from maxwell.util.path_text import parents_of
+from maxwell.util.path_text import once_per_pass, parents_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -249,8 +249,9 @@ def find_files(cwd: Path, is_match: Callable[[os.DirEntry[str]], bool]) -> Itera
                 yield from _common_env_files(directory)
 
 
-def _common_env_files(directory: str) -> Iterator[Path]:
-    return _existing(f"{directory.rstrip('/')}/{name}" for name in COMMON_ENV_FILES)
+@once_per_pass
+def _common_env_files(directory: str) -> tuple[Path, ...]:
+    return tuple(_existing(f"{directory.rstrip('/')}/{name}" for name in COMMON_ENV_FILES))
 
 
 def _existing(paths: Iterable[str]) -> Iterator[Path]:

@@ -18,6 +18,7 @@ from maxwell.gateway.engine.bypass.bypass_detection import read_regular_file
 from maxwell.runtimes.command.confine.batch_runs import find_directories
 from maxwell.runtimes.command.confine.env_secret_masking import FILES_MAX
 from maxwell.runtimes.command.confine.mounts import unsafe_directory_reason
+from maxwell.util.path_text import parents_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -64,8 +65,9 @@ def mask_credentials(mounts: MountPlan) -> None:
 
     One that `--dir` makes writable is left as it is, because git must be able to replace its files.
     """
-    roots = dict.fromkeys([*mounts.directories, *mounts.cwd.parents])
-    tops = (root.parent if root.name == ".git" else root for root in roots)
+    roots = dict.fromkeys([*map(str, mounts.directories), *parents_of(str(mounts.cwd))])
+    markers = (root if root.endswith("/.git") else os.path.join(root, ".git") for root in roots)
+    tops = (Path(marker).parent for marker in markers if os.access(marker, os.F_OK))
     for repository in filter(None, dict.fromkeys(map(find_repository, tops))):
         if not mounts.is_visible(repository) or mounts.is_writable(repository):
             continue

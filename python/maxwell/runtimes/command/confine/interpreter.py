@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.util.path_text import as_path, resolve_links
+from maxwell.util.path_text import as_path, once_per_pass, resolve_links
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -106,7 +106,7 @@ def _versions(directory: Path, version: str) -> list[Path]:
     )
 
 
-def read_head(path: Path, size: int = 1 << 16) -> bytes:
+def read_head(path: str | Path, size: int = 1 << 16) -> bytes:
     """Reads the start of a file without blocking: sandboxed code may have left a FIFO there."""
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)
     try:
@@ -143,18 +143,26 @@ def _installation_paths(path: str, seen: frozenset[str] = frozenset()) -> Iterat
         if directory != "bin" or prefix in seen:
             continue
         seen |= {prefix}
-        settings = f"{prefix}/pyvenv.cfg"
-        is_venv, versions = os.path.isfile(settings), _python_versions(prefix)
-        if os.path.isdir(f"{prefix}/conda-meta"):
-            yield prefix or "/"
-        elif is_venv or versions or os.path.isdir(f"{prefix}/lib/node_modules"):
-            yield from filter(os.path.exists, (f"{prefix}/{part}" for part in _PARTS))
-        for version in versions:
-            if os.path.isdir(packages := f"{passwd_home()}/.local/lib/{version}/site-packages"):
-                yield packages
-        if is_venv:
-            base = _base_interpreter_dir(as_path(settings))
+        parts, base = _installation(prefix)
+        yield from parts
+        if base is not None:
             yield from _installation_paths(os.path.join(base, "python3"), seen)
+
+
+@once_per_pass
+def _installation(prefix: str) -> tuple[tuple[str, ...], Path | None]:
+    """Returns a prefix's own paths, and for a virtual environment its `_base_interpreter_dir`."""
+    settings, user = f"{prefix}/pyvenv.cfg", f"{passwd_home()}/.local/lib"
+    is_venv, is_conda = os.path.isfile(settings), os.path.isdir(f"{prefix}/conda-meta")
+    needs_versions = not (is_venv or is_conda) or os.path.isdir(user)  # `lib` is slow to list.
+    versions = _python_versions(prefix) if needs_versions else []
+    parts: list[str] = []
+    if is_conda:
+        parts.append(prefix or "/")
+    elif is_venv or versions or os.path.isdir(f"{prefix}/lib/node_modules"):
+        parts += filter(os.path.exists, (f"{prefix}/{part}" for part in _PARTS))
+    parts += filter(os.path.isdir, (f"{user}/{version}/site-packages" for version in versions))
+    return tuple(parts), _base_interpreter_dir(as_path(settings)) if is_venv else None
 
 
 def _python_versions(prefix: str) -> list[str]:

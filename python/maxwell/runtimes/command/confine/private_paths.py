@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
-from maxwell.util.path_text import real_path
+from maxwell.util.path_text import real_path, single_pass
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -51,7 +51,8 @@ class SecretScan:
             if self._found is None or not (is_recent and self._is_unchanged()):
                 self._identities, self._expiry_s = [], time.monotonic() + _AGE_MAX_S
                 self._restart_watch()
-                self._found = tuple(self._scan())
+                with single_pass():  # The caller's pass has links from before `identities`.
+                    self._found = tuple(self._scan())
                 self._identities = identities
             return self._found
 

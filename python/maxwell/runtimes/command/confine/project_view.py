@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.runtimes.command.confine.interpreter import find_program
 from maxwell.runtimes.command.confine.mounts import is_system_path, unsafe_directory_reason
+from maxwell.util.path_text import is_within
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -51,7 +52,7 @@ class ProjectView(NamedTuple):
 def show_project(mounts: MountPlan, view: ProjectView, environ: Mapping[str, str]) -> None:
     """Mounts the files of a view. Call it first, because it may have to cover the project."""
     # Every sandbox shows /opt and /usr, so hide a project there unless the user has mounted it.
-    is_given = any(map(view.home.is_relative_to, mounts.directories))
+    is_given = any(is_within(view.home, directory) for directory in mounts.directories)
     if is_system_path(view.home) and not (is_given or unsafe_directory_reason(view.home, environ)):
         mounts.conceal(view.home)
     for way in view.ways:

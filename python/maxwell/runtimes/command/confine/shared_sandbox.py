@@ -19,7 +19,7 @@ from maxwell.runtimes.command.preload.interpreter import boot
 from maxwell.runtimes.command.preload.interpreter.messages import SANDBOX_REPORT_PATH
 from maxwell.runtimes.command.python_modules import added_directories
 from maxwell.runtimes.command.supervisor_protocol import CONFINED, FORK_VARIABLE
-from maxwell.util.path_text import is_within, real_path
+from maxwell.util.path_text import is_within, real_path, single_pass
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -42,6 +42,7 @@ def loader_obstacle(environ: Mapping[str, str]) -> str:
     return ""
 
 
+@single_pass()
 def sharing_obstacle(sandboxed: SandboxedCommand, interpreter: str) -> str:
     """Returns why a shared process cannot safely load the libraries that a task would."""
     mounts = sandboxed.mounts

@@ -84,7 +84,7 @@ class Ownership:
     @cached_property
     def own_judge_code(self) -> Files:
         """Leaves out the code that the judge shares with the command."""
-        return outside(self.judge_code, members(self.command_code))
+        return self.judge_code and outside(self.judge_code, members(self.command_code))
 
     @cached_property
     def judge_paths(self) -> NamedPaths:

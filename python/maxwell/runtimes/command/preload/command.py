@@ -10,7 +10,6 @@ from __future__ import annotations
 import marshal
 import os
 import re
-from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from maxwell.runtimes.command.confine.interpreter import read_head
@@ -110,9 +109,10 @@ def _program(
     if os.path.basename(path) == "uv":
         return uv_command(os.path.join(cwd, path), argv[1:], environ, cwd)
     if not _is_named_python(path):
-        if shim := _as_shim(os.path.join(cwd, path), argv, environ):
+        head = _head(script := os.path.join(cwd, path))
+        if shim := shim_command(script, head, argv[1:], environ):
             return shim
-        interpreter = _interpreter_of(os.path.join(cwd, path))
+        interpreter = _interpreter_of(head)
         if not interpreter or not _is_named_python(interpreter[0]):
             return _OTHER_PROGRAM
         argv = [*interpreter, path, *argv[1:]]
@@ -121,14 +121,10 @@ def _program(
             return "its interpreter was not found"
     if not os.path.isabs(path):
         path = os.path.join(os.path.realpath(cwd), path)
-    if not _head(path).startswith("\x7fELF"):
+    if not (head := _head(path)).startswith("\x7fELF"):
         reason = f"{path} is a wrapper; name the interpreter that `sys.executable` shows"
-        return _as_shim(path, argv, environ) or reason
+        return shim_command(path, head, argv[1:], environ) or reason
     return _read_options(os.path.normpath(path), argv, environ)
-
-
-def _as_shim(path: str, argv: Sequence[str], environ: Mapping[str, str]) -> LaunchedCommand | None:
-    return shim_command(path, _head(path), argv[1:], environ)
 
 
 def _is_named_python(path: str) -> bool:
@@ -147,14 +143,13 @@ def _find(name: str, environ: Mapping[str, str], cwd: str) -> str | None:
 
 def _head(path: str) -> str:
     try:
-        return read_head(Path(path), _HEAD_BYTES).decode(errors="replace")
+        return read_head(path, _HEAD_BYTES).decode(errors="replace")
     except OSError:
         return ""
 
 
-def _interpreter_of(script: str) -> list[str]:
+def _interpreter_of(head: str) -> list[str]:
     """Returns the words that a script's first line puts before its path."""
-    head = _head(script)
     if found := _LONG_SHEBANG.match(head):
         return [found[2]]
     if not (found := _SHEBANG.match(head)):
