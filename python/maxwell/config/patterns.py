@@ -8,6 +8,7 @@ so 30 characters can take gigabytes. Only its private parser reads its whole syn
 
 from __future__ import annotations
 
+from functools import lru_cache
 from importlib import import_module
 from typing import Any, Final, cast
 
@@ -24,6 +25,7 @@ _FOLDED_SET_PARTS: Final = 300
 _core: Final[Any] = import_module("regex._regex_core")
 
 
+@lru_cache(maxsize=16)  # Each judge of a batch needs the same one.
 def compile_capturing_pattern(
     text: str, *, what: str, code: str, hint: str | None = None
 ) -> regex.Pattern[str]:

@@ -32,6 +32,13 @@ if TYPE_CHECKING:
     from maxwell.batch.functions.columns import Column
 
 _NAME_LENGTH_MAX: Final = 100
+_STARTER: Final = b"""\
+import os, sys
+sys.path.insert(0, os.path.dirname(__file__))  # PYTHONSAFEPATH leaves it out.
+from maxwell_runner import main
+sys.exit(main())
+"""
+"""Python loads an imported module from its bytecode, but would compile a script in every job."""
 
 
 class Role(NamedTuple):
@@ -76,7 +83,8 @@ def package_of(function: Callable[..., object], role: Role, environ: Mapping[str
         "modules": {name: msgspec.structs.asdict(module) for name, module in modules.items()},
     }
     files = {
-        RUNNER_FILE: Path(runner.__file__).read_bytes(),
+        RUNNER_FILE: _STARTER,
+        "maxwell_runner.py": Path(runner.__file__).read_bytes(),
         runner.SETTINGS_FILE: json.dumps(settings).encode(),
         runner.PICKLE_FILE: data,
         SOURCES_FILE: msgspec.json.encode(

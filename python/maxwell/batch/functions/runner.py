@@ -1,6 +1,6 @@
 """Calls the pickled function in this file's directory, as a job's command or as its judge.
 
-Every package has a copy of this script. It imports nothing from Maxwell, so it starts quickly, runs
+Every package has a copy of this module. It imports nothing from Maxwell, so it starts quickly, runs
 in a sandbox, and behaves the same when a later release resumes the run.
 """
 
@@ -443,7 +443,3 @@ def main() -> int:
             raise
         _report(error, "the function raised")
         return _REJECTED
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -7,6 +7,7 @@ package is named after its digest, and stays while any run has a mark on it.
 
 from __future__ import annotations
 
+import compileall
 import fcntl
 import hashlib
 import os
@@ -133,6 +134,7 @@ class RunFunctions:
                 if file.name in converted:
                     partial.write_bytes(converted[file.name])
                 partial.replace(copy / file.name)
+            compileall.compile_dir(copy, quiet=2)  # A confined job cannot write bytecode there.
 
 
 def release_functions(state: Path) -> None:
