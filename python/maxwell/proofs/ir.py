@@ -155,6 +155,7 @@ class Flow:
         return grid
 
     def known_grid(self, tensor: int) -> Grid | None:
+        """Returns None until the tensor's grid has been assigned."""
         return self.input_grid if tensor == 0 else self.steps[tensor - 1].grid
 
     def add(self, step: Step) -> TensorRef:

@@ -3,7 +3,8 @@
 A resumed race has several *runs*, and each start of a trial's command is an *attempt*. `begin`
 opens an attempt, `record` adds its values, and `settle` closes it once the trial has ended. Each of
 them writes to the journal through the trial's `TrialHistory`. A judged trial's values are the
-scores of its judge, and any other's are read from its output.
+scores of its judge, and any other's are read from its output. Values are multiplied by the race's
+`sign`, so that lower is always better.
 """
 
 from __future__ import annotations

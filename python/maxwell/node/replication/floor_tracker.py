@@ -40,6 +40,8 @@ _CALLS_KEY: Final = "calls"
 class FloorTracker:
     """Keeps the versions that an adopter may find, and derives two kinds of floor from them.
 
+    A floor holds whether or not unconfirmed exports have arrived.
+
     `current` is for `OfflineGuard` to pause jobs, and `for_calls` is for admitting model calls. The
     latter is higher by the funds *released* here, such as a hold that ended unspent. An earlier
     replica still shows those as held, so an adopter could release and spend them too.

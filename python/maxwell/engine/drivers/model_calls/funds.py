@@ -366,6 +366,7 @@ class CallEnergy(_CallFunds):
 
     @property
     def room(self) -> int | None:
+        """The largest amount that a model call may reserve, or None if unlimited."""
         entry = self._entry
         if self.is_paid or entry.owner or entry.config.energy_max_uj is not None:
             return self.rooms().usable
@@ -455,6 +456,7 @@ class CallEnergy(_CallFunds):
         ]
 
     def hold(self, units: int) -> None:
+        """Reserves microjoules. A part from the purse is pending until `withdrawn` confirms it."""
         outside = self._outside_part(units)
         if outside and self.is_paid and not self._is_remote:
             self._ledger.hold_call(self._account, outside)

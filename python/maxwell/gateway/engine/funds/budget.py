@@ -62,7 +62,7 @@ class Balance:
     `hold` turns free funds into reserved ones, `release` frees them again, and `spend` spends them.
     A balance without a limit passes all three on to its parent. One with a limit holds all of it in
     the parent from the start, so it passes on only `spend` and any overdraft. Each of its updates
-    checks that granted + overdraft = spent + reserved + free.
+    checks that granted + overdraft = spent + reserved + free. An amount is None if unlimited.
 
     Attributes:
         granted: The limit, or None if inherited or unlimited.
