@@ -2,7 +2,7 @@
 
 The judge has one check, and the command has one for each variant and step of `--escalate`. While a
 check has seen only one error, its verdicts are withheld. `CRASHES_MAX` crashes stop it, and any
-other result shows that it `works`.
+other result shows that it `works`. A task has one *row* for each variant and repetition.
 
 `examine` sees each job before its result is stored, and only notes the new state of a check in
 `_changes`. `conclude` then acts on those: it releases withheld verdicts, or cancels the queue.
@@ -68,12 +68,15 @@ class CrashStops:
         ran_to_its_end = attempt.work is not None and attempt.work.command.is_clean
         has_verdict = attempt.verdict != "interrupted"
         has_lacked = exited.error_kind in ("variable", "file")  # A variable or a file was missing.
+        # A clean exit shows that the command works. A failure is evidence only if it has a verdict
+        # or lacked something. A job that ran only the judge says nothing about the command.
         tests_command = judged is None and (ran_to_its_end or has_verdict or has_lacked)
         if tests_command:
             crash = None if ran_to_its_end else command_crash(batch.config, exited)
             if self._add(self._key(index, attempt.step), index, crash, earlier):
                 return with_attempt(result, withheld(attempt, is_judge=False))
         had_work = ran_to_its_end and exited.error_kind != "work"  # The judge found an answer.
+        # A rejection says nothing about the judge if the command failed or left it no answer.
         tests_judge = attempt.verdict == "solved" or (has_verdict and had_work)
         if exited.judging and tests_judge and self._add(JUDGE, index, judge_crash(exited), earlier):
             return with_attempt(result, withheld(attempt, is_judge=True))
@@ -89,6 +92,7 @@ class CrashStops:
         return not check.works
 
     def _is_unproven(self, key: int) -> bool:
+        """Returns whether this is the check of a judge that has yet to give any verdict."""
         return key == JUDGE and not self._batch.cursor.has_judge_finished
 
     def _may_stop(self, index: int) -> bool:
@@ -142,7 +146,8 @@ class CrashStops:
     def _is_excused(self, key: int, check: CrashCheck) -> bool:
         """Returns whether a run has ended with too few crashes to blame the set-up.
 
-        After a pilot, the rest of the list can still show that.
+        An unproven judge is not excused. Nor is a command that cannot run as it stands, as after a
+        failed import (`is_setup`), or one in a pilot, since the rest of the list can still test it.
         """
         if check.first is None or check.is_stopped:
             return False

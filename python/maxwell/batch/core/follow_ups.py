@@ -52,9 +52,10 @@ def followed_up(
     result = replace(result, repeats=0)
     judged = before.judged_next  # The earlier attempt that the job was only to judge, if any.
     waiting = result.judged_next  # The attempt that still awaits a judge, if any.
+    # The first case that applies decides, so a judge's limit or setback precedes the exit policy.
     if judged is not None and (waiting is None or waiting.number != judged.number):
         return after_verdict(config, result)  # That attempt was judged, or given up.
-    if exited is None or result.outcome == "succeeded":
+    if exited is None or result.outcome == "succeeded":  # It never started, or solved the task.
         return result
     if reached_limit_of(exited) and needs_second_run(waiting):  # The judge has met a limit.
         return replace(result, outcome="queued", follow_ups=result.follow_ups + 1)
@@ -64,14 +65,15 @@ def followed_up(
         if exited.cause == "host_memory":
             return _after_memory_kill(result)
         has_declined = declines_score(config, exited) and not blocker_of(exited)
+        # It exited with "not scored", left its work without a verdict, or lost its output.
         if has_declined or waiting is not None or exited.cause == "output_lost":
             is_first_judge = judged is None and waiting is not None
             return _repeated(result, 0 if is_first_judge else before.repeats)
-        return _after_node_fault(config, result, exited)
+        return _after_node_fault(config, result, exited)  # An escalation's node was lost or blamed.
     if result.score == "unsolved":  # It may have another step.
         return after_verdict(config, result)
     if judged is None and waiting is None and was_held_up(exited):
-        return _repeated(result, before.repeats)
+        return _repeated(result, before.repeats)  # Its command failed after a pause or a wait.
     return result
 
 
@@ -87,7 +89,8 @@ def after_verdict(config: JobRequest, result: TaskResult) -> TaskResult:
 def _waits_after_loss(result: TaskResult) -> bool:
     """Returns whether a task whose work is gone needs a `resume` to pay for it again.
 
-    It does if the user asked only to judge that work again, or if every repeat has lost its own.
+    Such work `is_abandoned`. The task waits if the work had a verdict (`replaced`), as the user
+    then asked only to judge it again, or if an attempt and all of its repeats have lost their work.
     """
     last = result.history[-1].work
     if last is not None and last.is_abandoned and last.replaced:
@@ -156,7 +159,9 @@ def _after_node_fault(config: JobRequest, result: TaskResult, exited: Process) -
         result = with_attempt(result, last)
     result = replace(result, node_faults=result.node_faults + 1)
     interruptions = result.node_faults
-    if config.restart == "never":  # Its restarts were interruptions too (`is_restart_implied`).
+    # A cluster runs an escalation's `never` as `lost` (`is_restart_implied`). The job's `failures`
+    # are then its unplanned restarts, as after a lost node, which count towards the same bound.
+    if config.restart == "never":
         interruptions += exited.attempts.failures
     if interruptions < INTERRUPTIONS_MAX:
         return replace(result, outcome="queued")

@@ -66,6 +66,8 @@ async def _with_earlier(
     """Returns a process's copies, after those of the processes that it continued in another job.
 
     A task's history names only a job's last process, which may not have repeated all their calls.
+    Its result names all of that job's processes that it continued, so one level is enough. A source
+    that is not borrowed is this job's own, and the row already lists its predecessors.
     """
     copies = await _copies(member, name, source)
     earlier = copies[0].result.row.recordings if copies and source.is_borrowed else ()
@@ -81,6 +83,8 @@ async def _copies(member: MemberContext, name: str, source: RecordingSource) -> 
     if source.result_id:
         wanted = Wanted.by_id(name, source.result_id)
     kept = await ResultSearch(member, wanted).find()
+    # `wanted.job` is the job's ID, if known. It ends in `EARLY_SUFFIX` for an early save, and else
+    # selects a final result. A partial copy has the plain ID, and `PARTIAL_SUFFIX` after its name.
     if kept is not None and wanted.job and not wanted.job.endswith(EARLY_SUFFIX):
         return [kept]
     wanted = replace(wanted, name=name + PARTIAL_SUFFIX, job=wanted.job.removesuffix(EARLY_SUFFIX))

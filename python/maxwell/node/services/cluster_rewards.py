@@ -90,6 +90,7 @@ class ClusterRewardService:
 
     def _subscribe(self, entry: ProcessEntry) -> Sequence[str]:
         """Forwards the output for the rewards that are verified elsewhere, and returns them."""
+        # A job that is away from home or may move has `result_streams`, and forwards every reward.
         names, streams = entry.config.rewards, set(entry.config.result_streams)
         if not streams:
             names = tuple(name for name in names if name in self._verified_elsewhere)
@@ -124,7 +125,7 @@ class ClusterRewardService:
             case rpc.SetRewardOwner(reward, node):
                 if reward in self._pinned:
                     self._catalog.reward_owners[reward] = node
-                elif not node:
+                elif not node:  # An empty name means that this node is the owner.
                     self._verified_elsewhere.discard(reward)
             case rpc.AdvanceEarnings(pid, verdicts):
                 self._advance(pid, verdicts)
@@ -178,7 +179,7 @@ class ClusterRewardService:
         paid = replace(request.verdicts, results=results, credits=credits, is_open=credits < escrow)
         if results and (entry := self._running(request.pid)) is not None:
             self._credit(entry, config.sponsor, paid)
-        elif results:
+        elif results:  # The process is not running here, so a negative `endow` pays its account.
             account = self._ledger.grants.root_account(request.account)
             self._ledger.endow(account, config.sponsor, -credits)
             self._usage.record_bill(account, Used(earned_credits=credits, results=results))
@@ -194,6 +195,8 @@ class ClusterRewardService:
         if entry is None:
             self._add_to_exit_status(pid, paid)
             return
+        # The home node has paid the job's account. The process gets up to as much from its account
+        # here, through a temporary sponsor, because `Ledger.reward` pays only from a sponsor.
         credits = min(paid.credits, self._ledger.balance(entry.config.account))
         self._ledger.open_sponsor(_ADVANCE_SPONSOR)
         self._ledger.endow(entry.config.account, _ADVANCE_SPONSOR, credits)

@@ -60,6 +60,8 @@ class JobCorrections:
         """Returns a job's records, and none of a namesake's. Raises like `ExitHistory`."""
         first_numbers = {lost.first_number}
 
+        # A name can be reused, so a process must continue the lost one, or share a first attempt
+        # with it or an earlier match. Any process of a model key counts, as it inherits the bill.
         def is_successor(status: Process) -> bool:
             if status.pid < lost.number or status.account != lost.account:
                 return False
@@ -89,6 +91,8 @@ class JobCorrections:
     ) -> None:
         """Stages the corrected records. With `is_owner`, the calls were those of a sandbox."""
         lost = successors.lost
+        # `own_record` corrects a record's own calls, and `owner_record` those of its sandboxes.
+        # `later_record` corrects only `prior`, the usage that a later process has inherited.
         in_attempt = correction.owner_record if is_owner else correction.own_record
         for exited in successors.exited:
             self._exited.update(_corrected_exit(exited, lost, correction, in_attempt))

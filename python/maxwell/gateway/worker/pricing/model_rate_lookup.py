@@ -221,6 +221,8 @@ class Tariff:
             prices = find_prices(model, address, price_id, self.price_list)
             listed_as = model if prices is None else prices.model_id
         output_max = find_output_max(model) or find_output_max(listed_as)
+        # Reserving `own_output_max` lets a request go out with no maximum, so too low a figure
+        # breaks a limit. Where it is cleared, a limited call is sent with a maximum instead.
         own_output_max = output_max
         if is_local or alias:
             own_output_max = None
@@ -240,7 +242,8 @@ class Tariff:
         )
         if core_power_mw is not None and not (terms.is_published or _is_cloud(model, address)):
             terms = terms._replace(prices=_LOCAL, joules=metered_rates(core_power_mw).joules)
-        # More specific entries override less specific ones.
+        # The requested names win (a named server's `SERVER/NAME` first), then an alias's target,
+        # the price list's name and the patterns. The loop runs in reverse, so the winner is last.
         patterns += self._patterns_for([model]) if alias else []
         for name in reversed([*names, model, listed_as, *patterns]):
             for entry in reversed(self._entries_named(name)):
@@ -293,6 +296,7 @@ class Tariff:
             )
             terms = terms._replace(joules=joules)
         if entry.output_tokens_max:
+            # The provider does not stop at the user's maximum unless the gateway sends it.
             terms = terms._replace(output_max=entry.output_tokens_max, own_output_max=None)
         return terms if entry.limits is None else terms._replace(limits=entry.limits)
 

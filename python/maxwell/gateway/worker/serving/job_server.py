@@ -154,12 +154,14 @@ class JobServer:
         spec = provider_spec(route.provider)
         real = provider.headers.get(spec.key_header, "").encode()
         given = request.headers.get(spec.key_header, "").encode(errors="replace")
+        # Clients of a `url_in_code` provider hard-code its URL, so a job may keep the real key.
         return spec.url_in_code and bool(real) and hmac.compare_digest(real, given)
 
     async def handle(self, request: Request, route: Route, key: str) -> ClientResponse:
         """Serves a request and converts rejections to provider-style error responses."""
         task = request.writer.task
         assert task is not None
+        # The first lookup came before the job was known, and so found only a confined job's routes.
         if not (self._setup.is_confined or route.api or route.is_free):
             route = find_route(request.method, request.path, is_confined=False)._replace(key=key)
         self._tasks.add(task)
@@ -273,6 +275,8 @@ class JobServer:
     async def _call(
         self, request: Request, route: Route, data: bytes, account: Account
     ) -> ClientResponse:
+        # Three cases leave early, in this order: an unbilled endpoint, a registered model, and a
+        # `detached` request (one whose work goes on at the provider) that cannot be billed.
         name = "" if self._transformers is None else route.model or await requested_model(data)
         if route.api is None and self._registered_model(route, name) is None:
             return await self._pass_through(request, route, data, account)
@@ -301,21 +305,21 @@ class JobServer:
                     request, route, upstream, data, account.purse, parsed.detached
                 )
         require_bound = None
-        if self._setup.is_soft:
+        if self._setup.is_soft:  # The call is admitted again if a hard limit applies after all.
             require_bound = partial(self._require_bound, parsed, parsed.search, upstream, account)
         admit_features(parsed, upstream.name, account, self._setup)
         _, needs_price = account.requires  # Its limits may need an energy estimate, or a price.
         needs_rates = any(account.requires) or any(self._setup.requires)
         if upstream.has_deployments and needs_rates and not parsed.is_media:
-            error = await identify_deployment(
+            error = await identify_deployment(  # The price check needs Azure's actual model.
                 request, route, parsed.model, upstream, self._budget_client, account.purse
             )
             if error is not None:
                 return error
         if needs_price:
             self._check_prices(parsed, upstream, account)
-        await add_earlier_output(route.api, parsed, upstream)
-        if upstream.may_have_slots(parsed.model):
+        await add_earlier_output(route.api, parsed, upstream)  # Gemini may answer in several parts.
+        if upstream.may_have_slots(parsed.model):  # The provider may be a llama.cpp server.
             await upstream.probe_slots(request)
         call_type = PaidCall if upstream.core_power_mw is None else ModelServerCall
         operation = route.api.operation
@@ -381,6 +385,8 @@ class JobServer:
         self, request: Request, route: Route, data: bytes, account: Account
     ) -> ClientResponse:
         endpoint = f"{request.method} {route.path[:200]}"
+        # Only an `is_other` path, which no server would read as a billed one, may be forwarded.
+        # A confined job has no such paths, and `check` gives it a refusal that says what to do.
         if route.is_other or (route.provider and self._setup.is_confined):
             self._uncounted.check(route, account, endpoint)
         if not route.is_other:

@@ -124,6 +124,9 @@ def extract_changes(
         ValueError: the manifest is invalid.
     """
     before, copied = _with_versions(before) if isinstance(before, dict) else _read_versions(before)
+    # The writer replaces or deletes a host file only if it matches `copied` (what the job received)
+    # or `written` (what was delivered). If the host lacks a file that they list, the user is taken
+    # to have deleted it, and the job's version gets a conflict name, unless the path is `absent`.
     baseline = Baseline(copied=copied, patterns=patterns)
     for path, entry in (superseded or {}).items():
         with suppress(OSError):
@@ -136,7 +139,8 @@ def extract_changes(
     with source.open("rb") as file, tarfile.open(None, "r:", file) as archive, open_directory(root):
         after = _manifest(archive)
         missing = before.keys() - after.keys()
-        # A `.git` that an earlier delivery has extracted from this archive may be completed.
+        # Without `continues_repositories`, the git guard refuses a host `.git` that the baseline
+        # lacks. One that an earlier delivery took from this archive is added, to be completed.
         for path in () if policy.continues_repositories else after:
             if os.path.basename(path) == ".git" and _is_extracted_from(after, root, path):
                 baseline.written[os.fsencode(path)] = Fingerprint(stat.S_IFDIR | stat.S_IRWXU)
