@@ -4,7 +4,7 @@ import codecs
 import os
 import sqlite3
 import stat
-from contextlib import closing
+from contextlib import closing, nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -12,7 +12,7 @@ import pytest
 from maxwell.errors import MaxwellError
 from maxwell.market.receipts.key import key_path, node_key
 from maxwell.node.storage.backups import back_up, restore
-from maxwell.node.storage.database import Store
+from maxwell.node.storage.database import MIGRATIONS, Store
 from maxwell.records.segments import LogChunk
 from support.node.backed_up_daemon import call, running_daemon
 from support.program import await_true
@@ -56,14 +56,59 @@ def test_backup_discloses_no_variables(original):
     assert b"-secret" not in original.backup.read_bytes()
 
 
-def test_replaced_database_discloses_no_variables_and_can_be_restored(original, tmp_path):
-    state = tmp_path / "node"
-    for _ in range(2):
-        restore(state, original.backup, key_file=original.key)
-    disclosing = [path for path, data in snapshot(state).items() if data and b"-secret" in data]
-    assert disclosing == [state / "node.db"]
-    restore(tmp_path / "other", state / "node.db.replaced")
-    assert b"running-secret" in (tmp_path / "other/node.db").read_bytes()
+def test_restore_under_another_key_can_be_undone(original, tmp_path):
+    state, backup = tmp_path / "node", tmp_path / "other.db"
+    with running_daemon(tmp_path / "other"):
+        back_up(tmp_path / "other", backup)
+    other_key = key_path().rename(tmp_path / "other.key")
+    restore(state, original.backup, key_file=original.key)
+    key_path().unlink()
+    restore(state, backup, key_file=other_key)
+    key_path().unlink()
+    restore(state, state / "node.db.replaced", key_file=original.key)
+    assert b"running-secret" in (state / "node.db").read_bytes()
+
+
+def test_backup_never_writes_variables_or_files_in_the_state_directory(
+    original, tmp_path, monkeypatch
+):
+    state, connect, created, disclosing = tmp_path / "node", sqlite3.connect, set(), set()
+    restore(state, original.backup, key_file=original.key)
+    before = snapshot(tmp_path)
+
+    def inspect_files(_statement):  # Sees what a kill at this point would leave.
+        for path, data in snapshot(tmp_path).items():
+            if path not in before:
+                created.add(path)
+                if data and b"-secret" in data:
+                    disclosing.add(path)
+
+    def traced(path, **options):
+        connection = connect(path, **options)
+        connection.set_trace_callback(inspect_files)
+        return connection
+
+    monkeypatch.setattr(sqlite3, "connect", traced)
+    back_up(state, tmp_path / "b.db")
+    assert created
+    assert not disclosing
+    assert all(path.name.endswith(("-wal", "-shm")) for path in created if path.parent == state)
+
+
+@pytest.mark.parametrize("has_variables", [True, False])
+def test_release_that_cannot_decrypt_a_backup_refuses_it(original, tmp_path, has_variables):
+    state, backup = tmp_path / "node", tmp_path / "b.db"
+    restore(state, original.backup, key_file=original.key)
+    with closing(sqlite3.connect(state / "node.db")) as database, database:
+        database.execute("PRAGMA user_version = 6")
+        if not has_variables:
+            database.execute("DELETE FROM processes")
+    output = call("backup", backup, "--node", state).stderr
+    assert ("downgrade" in output) == has_variables
+    with pytest.raises(MaxwellError, match="newer Maxwell") if has_variables else nullcontext():
+        Store(backup, migrations=MIGRATIONS[:6], is_read=True).close()
+    restore(state, backup)
+    assert (b"running-secret" in (state / "node.db").read_bytes()) == has_variables
 
 
 def test_backup_of_variables_needs_the_signing_key(original, tmp_path):

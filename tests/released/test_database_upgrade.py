@@ -81,7 +81,11 @@ def test_restore_migrates_neither_the_backup_nor_the_replaced_database(directory
     assert backup.read_bytes() == before
 
 
-def test_backup_of_an_older_database_allows_a_downgrade(directory):
+def test_backup_of_an_older_database_allows_a_downgrade_unless_it_is_encrypted(directory):
+    back_up(directory / "state", directory / "encrypted.db")
+    assert version_of(directory / "encrypted.db") == 7
+    with closing(sqlite3.connect(directory / "state/node.db")) as database:
+        database.executescript("DELETE FROM processes; DROP TABLE IF EXISTS batches")
     back_up(directory / "state", directory / "new.db")
     assert version_of(directory / "new.db") == version_of(directory / "state/node.db") == 1
 

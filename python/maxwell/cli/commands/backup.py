@@ -49,7 +49,12 @@ def command(settings: Settings, *, file: Path | None, node: str | None) -> int:
     from maxwell.node.storage.backups import back_up
 
     target = file or Path(time.strftime("maxwell-%Y%m%d-%H%M%S.db"))
-    public_key = back_up(state_directory(node), target.absolute())
+    public_key, is_migrated = back_up(state_directory(node), target.absolute())
+    if is_migrated:
+        print_warning(
+            "releases before 0.7.0 cannot decrypt this backup; to be able to downgrade, also back "
+            "up with the release that last ran the node"
+        )
     if not settings.quiet:
         for line in (
             f"backed up accounts, grants, usage and jobs to {target} (mode 0600)",

@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 
 type _Row = dict[str, Any]
 
+_VERSION_MIN: Final = 7
+"""The first schema version whose release decrypts rows. No migration up to it changes a row."""
 _NONCE_BYTES: Final = 12
 _REASON: Final = "restored without the key to its environment variables"
 _CANCELLED: Final = {
@@ -48,49 +50,61 @@ _CANCELLED: Final = {
 """The fields of a batch's cursor that keep its queued tasks from starting."""
 
 
-def encrypt_rows(database: Path, public_key: bytes) -> None:
-    """Replaces the rows that have variables, and erases them from the file.
+def write_encrypted_copy(database: Path, target: Path, public_key: bytes) -> bool:
+    """Copies a database row by row, so that no variable, even a deleted one, reaches a disk.
 
     Args:
-        database: a copy that no node uses.
+        database: a state database, which a node may be using.
+        target: a new file, which gets mode 0600.
         public_key: the key that a restore of the copy will require; empty if any serves.
 
+    Returns:
+        Whether the copy got a newer schema version. That stops a release which would restore the
+        stand-ins, and so cancel the jobs.
+
     Raises:
-        ConfigError: MX2011 if there are such rows and this machine lacks the key, MX1601 if the key
+        ConfigError: MX2011 if a row has variables and this machine lacks the key, MX1601 if the key
             is unreadable.
-        NodeError: MX2008 if the database cannot be read or written.
+        NodeError: MX2008 if the database cannot be read or the copy cannot be written.
     """
-    with _connect(database) as connection:
-        if not (stand_ins := list(_stand_ins(connection))):
-            return
+    target.touch(0o600)
+    with (
+        _transaction(target, f"failed to copy {database} to {target}") as copy,
+        closing(sqlite3.connect(database)) as source,
+    ):
+        source.execute("BEGIN")  # All reads see one commit of the node.
+        stand_ins = {(name, key): row for name, key, row in _stand_ins(source)}
+        _copy_tables(source, copy, stand_ins)
+        if not stand_ins:
+            return False
         cipher = _cipher(_signing_key(public_key))
-        connection.execute("CREATE TABLE IF NOT EXISTS encrypted_rows (name, key, value)")
-        for name, key, stand_in in stand_ins:
+        copy.execute("CREATE TABLE IF NOT EXISTS encrypted_rows (name, key, value)")
+        for name, key in stand_ins:
             query = f"SELECT CAST(value AS BLOB) FROM {name} WHERE key = ?"  # noqa: S608 - trusted table name
-            (value,) = connection.execute(query, (key,)).fetchone()
+            (value,) = source.execute(query, (key,)).fetchone()
             nonce = secrets.token_bytes(_NONCE_BYTES)
             encrypted = nonce + cipher.encrypt(nonce, value, f"{name}/{key}".encode())
-            connection.execute(
-                "INSERT INTO encrypted_rows VALUES (?, ?, ?)", (name, key, encrypted)
-            )
-            _put(connection, name, key, json.dumps(stand_in).encode())
+            copy.execute("INSERT INTO encrypted_rows VALUES (?, ?, ?)", (name, key, encrypted))
+        if is_older := source.execute("PRAGMA user_version").fetchone()[0] < _VERSION_MIN:
+            copy.execute(f"PRAGMA user_version = {_VERSION_MIN}")
+        return is_older
 
 
 def decrypt_rows(database: Path, signing_key: Ed25519PrivateKey | None, *, may_cancel: bool) -> int:
-    """Reverses `encrypt_rows`, and returns the number of jobs and batches that stay cancelled.
+    """Reverses the encryption, and returns the number of jobs and batches that stay cancelled.
 
     Raises:
         ConfigError: MX2011 if the key does not decrypt a row, unless it `may_cancel`.
         NodeError: MX2008 if the database cannot be read or written.
     """
-    with _connect(database) as connection:
+    with _transaction(database, f"failed to rewrite {database}") as connection:
         if not _has_table(connection, "encrypted_rows"):
             return 0
         cancelled: set[int] = set()  # Jobs and batches take their numbers from one sequence.
         for name, key, encrypted in connection.execute("SELECT * FROM encrypted_rows").fetchall():
             value = signing_key and _decrypted(_cipher(signing_key), encrypted, f"{name}/{key}")
             if value:  # Its table's name is then authentic too.
-                _put(connection, name, key, value)
+                connection.execute(f"UPDATE {name} SET value = ? WHERE key = ?", (value, key))  # noqa: S608 - trusted table name
             else:
                 cancelled.add(key)
         if cancelled and not may_cancel:
@@ -102,6 +116,26 @@ def decrypt_rows(database: Path, signing_key: Ed25519PrivateKey | None, *, may_c
             )
         connection.execute("DROP TABLE encrypted_rows")
     return len(cancelled)
+
+
+def _copy_tables(
+    source: sqlite3.Connection, copy: sqlite3.Connection, stand_ins: dict[tuple[str, int], _Row]
+) -> None:
+    for setting in ("page_size", "application_id", "user_version"):
+        (value,) = source.execute(f"PRAGMA {setting}").fetchone()
+        copy.execute(f"PRAGMA {setting} = {value}")
+    tables = "SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND name NOT GLOB 'sqlite_*'"
+    for name, definition in source.execute(tables):
+        copy.execute(definition)
+        cursor = source.execute(f"SELECT * FROM {name}")  # noqa: S608 - trusted table name
+        rows = (
+            (row[0], json.dumps(stand_in).encode())
+            if (stand_in := stand_ins.get((name, row[0])))
+            else row
+            for row in cursor
+        )
+        placeholders = ", ".join("?" * len(cursor.description))
+        copy.executemany(f"INSERT INTO {name} VALUES ({placeholders})", rows)  # noqa: S608 - trusted table name
 
 
 def _stand_ins(connection: sqlite3.Connection) -> Iterator[tuple[str, int, _Row]]:
@@ -153,17 +187,14 @@ def _decrypted(cipher: ChaCha20Poly1305, data: bytes, place: str) -> bytes | Non
 
 
 @contextmanager
-def _connect(database: Path) -> Generator[sqlite3.Connection]:
-    """Runs one transaction, and then rewrites the file without the rows that it has replaced."""
+def _transaction(database: Path, failure: str) -> Generator[sqlite3.Connection]:
     try:
         with closing(sqlite3.connect(database)) as connection:
             connection.execute("PRAGMA temp_store = MEMORY")  # No secret may reach /var/tmp.
             with connection:
                 yield connection
-            if connection.total_changes:
-                connection.execute("VACUUM")
     except (sqlite3.Error, ValueError, KeyError) as error:
-        raise NodeError(f"failed to rewrite {database}: {error}", code="MX2008") from error
+        raise NodeError(f"{failure}: {error}", code="MX2008") from error
 
 
 def _has_table(connection: sqlite3.Connection, name: str) -> bool:
@@ -174,7 +205,3 @@ def _rows(connection: sqlite3.Connection, name: str) -> Iterator[tuple[int, _Row
     if _has_table(connection, name):
         for key, value in connection.execute(f"SELECT key, value FROM {name}"):  # noqa: S608 - trusted table name
             yield key, json.loads(value)
-
-
-def _put(connection: sqlite3.Connection, name: str, key: int, value: bytes) -> None:
-    connection.execute(f"UPDATE {name} SET value = ? WHERE key = ?", (value, key))  # noqa: S608 - trusted table name

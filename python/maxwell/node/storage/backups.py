@@ -31,7 +31,7 @@ from maxwell.market.receipts.key import (
 )
 from maxwell.market.receipts.node_writer import LogPosition
 from maxwell.node.rpc.ledger_messages import OWN, Holding
-from maxwell.node.storage.backup_encryption import decrypt_rows, encrypt_rows
+from maxwell.node.storage.backup_encryption import decrypt_rows, write_encrypted_copy
 from maxwell.node.storage.database import Store
 from maxwell.node.storage.redo_log import RedoLog, read_redo_file
 from maxwell.node.storage.state import BootRecord
@@ -53,7 +53,7 @@ RESTORE_PID_GAP: Final = 1_000_000
 This is an upper bound on the IDs issued between two updates of the version file.
 """
 REPLACED_DATABASE_FILE: Final = f"{DATABASE_FILE}.replaced"
-"""File name under which a restore saves the previous database."""
+"""File name under which a restore saves the previous database, unencrypted."""
 _BACKUP_KEY: Final = "backup"
 _TABLE: Final = "progress"
 _ROW: Final = "node"
@@ -121,14 +121,20 @@ class RollbackFence:
             put_file(self._path, msgspec.json.encode(self._progress), mode=0o600)
 
 
-def back_up(directory: Path, target: Path) -> bytes:
+class BackupResult(NamedTuple):
+    """The result of `back_up`."""
+
+    public_key: bytes
+    """The public half of the signing key that `restore` requires."""
+    is_migrated: bool
+    """Whether the release that wrote the database refuses the backup, which it cannot decrypt."""
+
+
+def back_up(directory: Path, target: Path) -> BackupResult:
     """Copies the state database of a node, which may be running, to a new file with mode 0600.
 
-    The copy keeps the database's schema version, so the release that wrote it can restore it. The
-    variables of unfinished jobs are encrypted before anything is written beside the target.
-
-    Returns:
-        The public half of the signing key that `restore` requires.
+    The copy keeps the database's schema version if the release that wrote it can restore it. The
+    variables of unfinished jobs are encrypted on the way, and only the target's disk needs room.
 
     Raises:
         ConfigError: MX1000 if the directory has no database or the target exists, MX2011 or MX1601
@@ -136,7 +142,8 @@ def back_up(directory: Path, target: Path) -> bytes:
         NodeError: MX2008 if the database cannot be read or the backup cannot be written, MX2009 if
             a newer release wrote it.
     """
-    if not (directory / DATABASE_FILE).is_file():
+    database = directory / DATABASE_FILE
+    if not database.is_file():
         raise ConfigError(
             f"no state database in {directory}", hint="specify the state directory with --node"
         )
@@ -145,16 +152,20 @@ def back_up(directory: Path, target: Path) -> bytes:
             raise ConfigError(
                 f"{target} already exists", hint="choose another path, or delete the file"
             )
-        with _temporary_copy(directory / DATABASE_FILE, directory) as temp_path:
-            _mark_as_backup(temp_path)
+        public_key = _public_key(database)
+        with _temporary_database(target.parent) as temp_path:
+            redo = read_redo_file(database)  # First, because a commit lets the node overwrite it.
+            is_migrated = write_encrypted_copy(database, temp_path, public_key)
+            with closing(Store(temp_path, keeps_version=True)) as copy:
+                RedoLog.embed(copy, redo)
+                rows = copy.table(_TABLE, DatabaseVersion)
+                rows[_BACKUP_KEY] = rows.load().get(_ROW, DatabaseVersion())
+                copy.commit()
             back_up_owners(directory, temp_path)
-            public_key = _public_key(temp_path)
-            encrypt_rows(temp_path, public_key)
-            with _temporary_copy(temp_path, target.parent) as encrypted:
-                encrypted.replace(target)
+            temp_path.replace(target)
     except OSError as error:
         raise NodeError(f"failed to write {target}: {error.strerror}", code="MX2008") from error
-    return public_key
+    return BackupResult(public_key, is_migrated)
 
 
 class RestoreResult(NamedTuple):
@@ -193,8 +204,13 @@ def restore(
         key = check_key(_public_key(origin), key_file, new_key=new_key)
         with (
             closing(StateDirectory(directory)) as state,
-            _temporary_copy(origin, state.path) as temp_path,
+            _temporary_database(state.path) as temp_path,
         ):
+            redo = read_redo_file(origin)
+            with closing(Store(origin, is_read=True)) as store:
+                store.copy(temp_path)
+            with closing(Store(temp_path, keeps_version=True)) as copy:
+                RedoLog.embed(copy, redo)
             signing_key = key.to_install or (node_key() if key.public else None)
             cancelled = decrypt_rows(temp_path, signing_key, may_cancel=new_key)
             times = _pass_fence(temp_path, _read(state.path / FENCE_FILE))
@@ -207,39 +223,16 @@ def restore(
             if source is not None and state.database.exists():
                 state.database.replace(state.path / REPLACED_DATABASE_FILE)
             temp_path.replace(state.database)
-            _encrypt_replaced(state.path / REPLACED_DATABASE_FILE)
     except OSError as error:
         raise NodeError(f"failed to restore {origin}: {error}", code="MX2008") from error
     return RestoreResult(*times, moved, cancelled)
 
 
-def _mark_as_backup(database: Path) -> None:
-    """Keeps a node from starting on a database until `restore` has accepted it."""
-    with closing(Store(database, keeps_version=True)) as store:
-        rows = store.table(_TABLE, DatabaseVersion)
-        rows[_BACKUP_KEY] = rows.load().get(_ROW, DatabaseVersion())
-        store.commit()
-
-
-def _encrypt_replaced(database: Path) -> None:
-    """Turns a replaced database into a backup, unless it is corrupt or from a newer release."""
-    if database.exists():
-        with suppress(NodeError, ConfigError):
-            _mark_as_backup(database)
-            encrypt_rows(database, b"")
-
-
 @contextmanager
-def _temporary_copy(database: Path, parent: Path) -> Generator[Path]:
-    """Copies a database into a private directory, which also hides SQLite's journal files."""
+def _temporary_database(parent: Path) -> Generator[Path]:
+    """Yields a path in a private directory, which also hides SQLite's journal files."""
     with tempfile.TemporaryDirectory(prefix=".maxwell-", dir=parent) as directory:
-        temp_path = Path(directory, DATABASE_FILE)
-        redo = read_redo_file(database)  # First, because a commit lets the node overwrite it.
-        with closing(Store(database, is_read=True)) as store:
-            store.copy(temp_path)
-        with closing(Store(temp_path, keeps_version=True)) as copy:
-            RedoLog.embed(copy, redo)
-        yield temp_path
+        yield Path(directory, DATABASE_FILE)
 
 
 def _public_key(database: Path) -> bytes:
