@@ -543,6 +543,24 @@ def test_settings_that_a_task_asks_for_are_not_the_judges_input(run):
     assert run.scores() == ["unsolved", "solved", "solved", "solved"]
 
 
+@pytest.mark.parametrize("parallel", [1, 2])
+def test_settings_that_a_task_asks_for_are_not_the_agents_input(run, parallel):
+    """In parallel, t3 is judged while t2, which has written the file, is still running."""
+    Path("tasks.csv").write_text("id,task\nt1,Wait\nt2,Fix config.yaml\nt3,Wait\nt4,Wait\n")
+    Path("config.yaml").write_text("broken")
+    Path("on-t2").write_text("echo 42 > config.yaml")
+    if parallel > 1:
+        wait = "until grep -q {}; do sleep 0.05; done; ".format
+        Path("on-t2").write_text(wait("t3 ran") + "echo 42 > config.yaml; " + wait("t3 judged"))
+        Path("on-t3").write_text(wait("42 config.yaml"))
+    Path("judge.sh").write_text("echo $MAXWELL_TASK_ID >> judged; grep -qx 42\n")
+
+    done = run.start(f"--parallel={parallel}", *JUDGE, *AGENT, "--file", "config.yaml")
+
+    assert "edited" not in done.err
+    assert run.scores() == ["solved"] * 4
+
+
 def test_edited_data_of_the_judge_judges_again(run):
     Path("judge.sh").write_text("grep -qxf key.txt\n")
     Path("key.txt").write_text("41\n")

@@ -5,7 +5,8 @@ jobs that share a directory may write files that look like code. Such a file is 
 *work*, and is no longer watched.
 
 Nothing shows who has written an input. So any that changes during a run is work too, unless the
-jobs cannot write it, or it is a prompt, a rubric or a settings file that has outlasted an attempt.
+jobs cannot write it, or it is a prompt, a rubric or a settings file that has outlasted an attempt
+and that no task names.
 """
 
 from __future__ import annotations
@@ -66,6 +67,8 @@ class CodeWatch:
         """Why no further verdict of this run counts, even if the edit is reverted."""
         self._input_states = {path: _state(path) for path in _inputs(core.template.code)}
         """Unlike a digest, a state also shows that a job has written the same contents again."""
+        self._asked_for: set[str] = set()
+        """The inputs that a started task names, and that may therefore be its answer."""
 
     def allows_start(self) -> bool:
         """Cancels the queued tasks and returns False if the next job would run edited code."""
@@ -77,6 +80,12 @@ class CodeWatch:
         if reason:
             self._stop(reason)
         return not reason
+
+    def note_task(self, job: ProcessConfig) -> None:
+        """Notes the inputs that a job's task names, before another job can see them change."""
+        if self._shares_directory:
+            inputs, values = _inputs(self._core.template.code), _task_values(job)
+            self._asked_for.update(path for path in inputs if _is_named(path, values))
 
     def before_judge(self, job: ProcessConfig) -> None:
         """Checks for edits that a job's command may have seen or made, before its judge starts."""
@@ -147,6 +156,8 @@ class CodeWatch:
         code = self._core.template.code
         changed = {path for path in _inputs(code) if _state(path) != self._input_states.get(path)}
         if code is not None and changed:
+            if job is not None:  # It may have outlasted a restart of the node.
+                self.note_task(job)
             work = (path for path in changed if not self._is_only_read(path, code, job))
             self._update(code.with_work(work))
 
@@ -158,7 +169,7 @@ class CodeWatch:
         # Settings can also be a task's answer, which an attempt that has crashed did not write.
         causes = cursor.scores.unsolved.causes if cursor.scores else {}
         has_answer = bool(cursor.succeeded) or "wrong_answer" in causes
-        if not (is_prompt(path) or (is_settings(path) and has_answer)):
+        if path in self._asked_for or not (is_prompt(path) or (is_settings(path) and has_answer)):
             return False
         if path in code.agent.inputs:
             planned = [one for one in code.versions.agents if not one.is_unplanned]
@@ -269,9 +280,17 @@ def _is_work(path: str, code: TrackedCode, job: JobRequest) -> bool:
 
 def _is_told(path: str, job: JobRequest, files: Iterable[str]) -> bool:
     """Returns whether a job's command, its task's values or one of `files` mentions a file."""
-    texts = [*job.command, *(value for key, value in job.env if key.startswith(VARIABLE_PREFIX))]
-    texts += (read_text(Path(file)) for file in files)
-    return any(re.search(rf"{_name_pattern(path)}\b", text) for text in texts)
+    texts = [*job.command, *_task_values(job), *(read_text(Path(file)) for file in files)]
+    return _is_named(path, texts)
+
+
+def _task_values(job: JobRequest) -> list[str]:
+    return [value for key, value in job.env if key.startswith(VARIABLE_PREFIX)]
+
+
+def _is_named(path: str, texts: Iterable[str]) -> bool:
+    name = os.path.basename(path)  # A plain search is much faster in a long task.
+    return any(name in text and re.search(rf"{_name_pattern(path)}\b", text) for text in texts)
 
 
 def _name_pattern(path: str) -> str:

@@ -226,6 +226,7 @@ class LocalStarts:
         folder = self._registry.directories.enter(batch.core, index)
         if isinstance(folder, Loss):
             return folder
+        self._registry.watch(batch).note_task(config)
         return replace(config, folder=folder), Job(folder=batch.core.template.folder, kept=kept)
 
     def _config_of(self, batch: ActiveBatch, index: int) -> ProcessConfig:
