@@ -10,8 +10,10 @@ import pytest
 from maxwell.client.submission import submission
 from maxwell.cluster.jobs.spec import is_portable
 from maxwell.config import ProcessConfig
+from maxwell.config.schema import DirConfig
 from maxwell.errors import ConfigError
 from maxwell.runtimes.command.judge import check_judge
+from maxwell.runtimes.command.own_files.judge_tests import MOUNTS_MAX, existing_tests
 from support.conformance.steps import one_cent_call
 from support.node.counting_vm import assert_audit_passes
 from support.node.daemon_process import DaemonProcess
@@ -83,24 +85,65 @@ class Test(unittest.TestCase):
 
 
 def check_tests_are_protected(node, directory, **terms):
-    tests = {"test_a.py": FAILING_TEST, "lib/tests/test_b.py": "", "lib/tests/data": "1"}
-    tests["tox.ini"] = "[pytest]"
-    write_tree(directory, tests | {"work.py": "is_done = False", "setup.cfg": ""})
+    tests = {"testcalc.py": FAILING_TEST, "lib/tests/test_b.py": "", "pytest.ini": ""}
+    others = {"work.py": "is_done = False", "pyproject.toml": "[tool.pytest]"}
+    write_tree(directory, tests | others)
     terms |= {"cwd": directory, "judge": "python3 -B -m unittest"}
 
     def is_solved(script, **more):
-        status = node.client.submit(["sh", "-c", script], **terms, **more).wait()
-        assert not any("alter" in warning for warning in status.warnings)
-        return bool(status.results)
+        return bool(node.client.submit(["sh", "-c", script], **terms, **more).wait().results)
 
-    edits = "".join(f"echo > {name}; rm {name}; " for name in tests if name != "test_a.py")
-    edits += "sed -i s/assert/not/ test_a.py; mv lib .old; echo job > setup.cfg"
-    assert not is_solved(edits)
-    assert read_tree(directory).items() >= (tests | {"setup.cfg": "job\n"}).items()
+    written = dict.fromkeys(("pyproject.toml", "lib/tests/test_new.py"), "pass\n")
+    edits = "".join(f"echo pass > {name}; " for name in written)
+    edits += "".join(f"echo > {name}; rm {name}; " for name in tests if name != "testcalc.py")
+    assert not is_solved(edits + "sed -i s/assert/not/ testcalc.py; mv lib .old")
+    assert read_tree(directory).items() >= (tests | written).items()
     # A restart can still correct the test that its first attempt has added.
-    script = "echo is_done = True > work.py; touch lib/tests/refused; "
-    script += "test -e test_own.py && : > test_own.py && exit; "
+    script = "echo is_done = True > work.py; test -e test_own.py && : > test_own.py && exit; "
     assert is_solved(script + "echo broken > test_own.py", restart="on-failure", retries=1)
+    assert is_solved("echo pass > lib/tests/test_b.py", dirs=[str(directory / "lib")])
+    assert (directory / "lib/tests/test_b.py").read_text() == "pass\n"
+
+
+def confined_job(project, judge, **terms):
+    terms |= {"account": "a", "funds_uj": 1, "folder": project, "judge_folder": project}
+    return ProcessConfig(name="j", command=("true",), confine=True, judge=judge, **terms)
+
+
+@pytest.mark.parametrize("judge", ["pytest", "python3 -m unittest", "make check"])
+def test_job_in_the_judges_directory_gets_a_warning(project, judge):
+    [warning] = check_judge(confined_job(project, judge), has_task_directories=False)
+    assert "alter" in warning
+
+
+@pytest.mark.parametrize(
+    ("judge", "directory", "names"),
+    [
+        ("pytest --cov calc", "", "lib/test_a.py tests/conftest.py"),
+        ("pytest", "lib", "tests/conftest.py"),
+        ("python3 -m unittest -k calc", "tests", "lib/test_a.py testing.py"),
+        ("python3 -m unittest -v lib.checks.A", "tests", "lib/checks.py lib/test_a.py testing.py"),
+        ("make check", "", ""),
+    ],
+)
+def test_which_files_are_protected(project, judge, directory, names):
+    files = "calc.py testing.py lib/checks.py lib/test_a.py tests/conftest.py tests/data"
+    write_tree(project, dict.fromkeys(files.split(), ""))
+    dirs = (DirConfig(guest="/given", host=project / directory, read_only=False),)
+    job = confined_job(project, judge, dirs=dirs if directory else ())
+    assert existing_tests(job) == tuple(project / name for name in names.split())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("count", "can_add"), [(MOUNTS_MAX, True), (4 * MOUNTS_MAX, False)])
+def test_confined_job_starts_among_thousands_of_tests(node, project, count, can_add):
+    skip_without_sandbox()
+    write_tree(project, {f"tests/test_{number}.py": "" for number in range(count)})
+    command = ["sh", "-c", "echo > tests/test_0.py; touch tests/test_new.py; touch ran"]
+    node.client.submit(command, confine=True, cwd=project, judge="true pytest").wait()
+    assert (project / "ran").exists()
+    assert not (project / "tests/test_0.py").read_text()
+    assert (project / "tests/test_new.py").exists() == can_add
 
 
 @pytest.mark.slow

@@ -61,11 +61,8 @@ class PreparedWorkload(msgspec.Struct, frozen=True):
     vm: AdmittedVm | None = None
     hidden: tuple[str, ...] = ()
     """The files with secrets that a command's sandbox must hide."""
-    prepared_s: float = 0.0
-    """When a command or VM was prepared, by the clock of the file system.
-
-    Its restarts and the jobs of a batch share this time.
-    """
+    tests: tuple[Path, ...] | None = None
+    """The tests that a confined job must not change, as found when its first process started."""
 
     @property
     def admission_credits(self) -> int:

@@ -60,7 +60,6 @@ def check_judge(
     """
     from maxwell.runtimes.command.confine.interpreter import resolve_symlinks
     from maxwell.runtimes.command.confine.mounts import check_directories
-    from maxwell.runtimes.command.own_files.ownership import TEST_RUNNER
 
     if job.judge_folder is None or job.folder is None:
         return []
@@ -94,9 +93,7 @@ def check_judge(
             if not (is_exposed or os.path.exists(home / word)):
                 hint = f"there is no {home / word}; to run a file of the job, write '$PWD/{word}'"
             raise ConfigError(f"judge: the job could alter {path}", code="MX1060", hint=hint)
-    if TEST_RUNNER.search(job.judge):
-        return []  # The job cannot change the tests; see `own_files.judge_tests`.
-    warning = f"the job can alter any file in {home} that its judge reads; {separation_hint}"
+    warning = f"the job can add or alter files in {home} that its judge reads; {separation_hint}"
     return [warning] if is_exposed else []
 
 

@@ -34,7 +34,6 @@ from maxwell.runtimes.command.guest_environment import (
     REPORT_VARIABLE,
 )
 from maxwell.runtimes.command.handle import chosen_meter
-from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.measurement_cache import load_measurement, store_measurement
 
 if TYPE_CHECKING:
@@ -232,15 +231,19 @@ def _with_own_files(
     return argv, {**environ, **variables}, confinement
 
 
-def protected_tests(entry: ProcessEntry) -> list[Path]:
-    """Returns the tests of a confined job's judge that the process must not change."""
-    config = entry.config
-    if entry.job.is_judge or not (config.judge and config.judge_folder and config.folder):
-        return []
-    from maxwell.runtimes.command.own_files.judge_tests import writable_tests
-    from maxwell.runtimes.command.own_files.ownership import Ownership
+def protected_tests(entry: ProcessEntry) -> tuple[Path, ...]:
+    """Returns the tests of a confined job's judge that the process must not change.
 
-    return writable_tests(Ownership(config), entry.admitted.prepared_s)
+    Restarts keep the first list, so that they can correct the tests that the job has added.
+    """
+    if entry.job.is_judge or not entry.config.judge:
+        return ()
+    from maxwell.runtimes.command.own_files.judge_tests import existing_tests
+
+    if (tests := entry.admitted.tests) is None:
+        tests = existing_tests(entry.config)
+        entry.admitted = replace(entry.admitted, tests=tests)
+    return tests
 
 
 def _warn_of_missing_devices(entry: ProcessEntry) -> None:
@@ -362,7 +365,6 @@ class CommandDriver(Driver):
             spec.name: replace(
                 admitted_program(spec.command[0], self._environment(spec)),
                 hidden=hidden.get(spec.name, ()),
-                prepared_s=SYSTEM_CLOCK.wall_s(),
             )
             for spec in specs
         }

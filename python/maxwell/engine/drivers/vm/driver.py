@@ -268,7 +268,7 @@ class VmDriver(ProcessDriver):
             message = "KVM is no longer available, and the node lacks --allow-emulated-tenants"
             self._fail_start(entry, VmError(message, code="MX2108"))
             return
-        entry.admitted = replace(result.admitted, prepared_s=entry.admitted.prepared_s)
+        entry.admitted = replace(result.admitted, tests=entry.admitted.tests)
         vm.backend, vm.is_emulated = backend.backend, backend.is_emulated
         self._launch(entry, result.launch, pending.cpus, partial(self._register, pending))
 

@@ -26,7 +26,6 @@ from maxwell.engine.drivers.process.launch_setup import (
     protected_tests,
 )
 from maxwell.gateway.shared.environment import gateway_key
-from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
@@ -140,14 +139,7 @@ def admitted_machine(prepared: PreparedVm) -> PreparedWorkload:
 
 
 def admitted_image(digest: str, backend: AdmittedVm) -> PreparedWorkload:
-    return PreparedWorkload(
-        path=Path(),
-        digest=digest,
-        artifact=Path(),
-        info=NO_MODULE,
-        vm=backend,
-        prepared_s=SYSTEM_CLOCK.wall_s(),
-    )
+    return PreparedWorkload(path=Path(), digest=digest, artifact=Path(), info=NO_MODULE, vm=backend)
 
 
 def add_vm_status(entry: ProcessEntry) -> None:

@@ -1,6 +1,7 @@
 """Finds the tests that a job could edit before its judge runs them with pytest or unittest.
 
-A sandbox mounts them read-only, and a VM's changes to them are not written back.
+A sandbox mounts them read-only, and a VM's changes to them are not written back. The job can still
+add tests beside them, and edit shared settings such as `pyproject.toml`.
 """
 
 from __future__ import annotations
@@ -17,38 +18,38 @@ from maxwell.runtimes.command.confine.env_secret_masking import (
     DIRECTORY_ENTRIES_MAX,
     SKIPPED_DIRECTORIES,
 )
-from maxwell.runtimes.command.own_files.ownership import TEST_RUNNER, outermost
-from maxwell.runtimes.command.python_modules import read_text
+from maxwell.runtimes.command.judge_only import real
+from maxwell.runtimes.command.own_files.ownership import TEST_RUNNER
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from maxwell.runtimes.command.own_files.ownership import Ownership
+    from maxwell.config.schema import ProcessConfig
 
+MOUNTS_MAX: Final = 1_000
+"""Bubblewrap takes quadratic time, 2 s for this many mounts, and refuses 3,000."""
 _TEST_DIRECTORIES: Final = frozenset({"test", "tests"})
-_TEST_FILE: Final = re.compile(r"(tests?|test_.*|.*_test|conftest)\.py|\.?pytest\.(ini|toml)")
-_SHARED_SETTINGS: Final = frozenset({"pyproject.toml", "setup.cfg", "tox.ini"})
-_PYTEST_SECTION: Final = re.compile(r"^\[(tool[.:])?pytest\b", re.MULTILINE)
+_PYTEST_FILE: Final = re.compile(r"(tests?|test_.*|.*_test|conftest)\.py|\.?pytest\.(ini|toml)")
+_UNITTEST_FILE: Final = re.compile(rf"test.*\.py|{_PYTEST_FILE.pattern}")
+_UNITTEST_NAMES: Final = re.compile(r"\bunittest((?: +(?:-[bcfqv]+\b|\w[\w./]*))*)")
+"""The names of tests, up to an option that may have a value: `-k calc` names no test."""
 
 
-def writable_tests(files: Ownership, before_s: float) -> list[Path]:
-    """Returns the tests and pytest's settings in the job's directory and in a writable project.
-
-    A directory such as `tests` stands for all that it holds, which includes the tests' data. Files
-    that have changed since the Unix time `before_s` are the work of earlier attempts.
-    """
-    if files.job.attempts_folder or not TEST_RUNNER.search(files.job.judge):
-        return []
-    found: set[Path] = set()
-    for root in outermost(filter(files.is_writable, (files.folder, files.judge_home))):
-        for path in _test_files(root, before_s):
-            parents = path.relative_to(root).parents
-            holders = [root / one for one in parents if one.name in _TEST_DIRECTORIES]
-            found.add(holders[-1] if holders else path)
-    return sorted(found)
+def existing_tests(job: ProcessConfig) -> tuple[Path, ...]:
+    """Returns the tests and pytest's own files in a job's directory, unless `--dir` has them."""
+    if job.folder is None or job.attempts_folder or not TEST_RUNNER.search(job.judge):
+        return ()
+    root = real(job.folder)
+    pattern = _UNITTEST_FILE if "unittest" in job.judge else _PYTEST_FILE
+    found = {*_matching_files(root, pattern), *_named_modules(root, job.judge)}
+    given = [path for entry in job.dirs if (path := real(entry.host)).is_relative_to(root)]
+    tests = {path for path in found if not any(map(path.is_relative_to, given))}
+    if len(tests) > MOUNTS_MAX and not job.vm:
+        tests = {_test_directory(path, root) for path in tests}
+    return tuple(sorted(tests))
 
 
-def _test_files(root: Path, before_s: float) -> Iterator[Path]:
+def _matching_files(root: Path, pattern: re.Pattern[str]) -> Iterator[Path]:
     """Searches breadth first, because a bounded search must reach the project's own `tests`."""
     queue = [str(root)]  # It grows as subdirectories are found.
     for directory in islice(queue, DIRECTORIES_MAX):
@@ -57,11 +58,21 @@ def _test_files(root: Path, before_s: float) -> Iterator[Path]:
                 if entry.is_dir(follow_symlinks=False):
                     if entry.name[0] != "." and entry.name not in SKIPPED_DIRECTORIES:
                         queue.append(entry.path)
-                elif _is_test(entry) and entry.stat(follow_symlinks=False).st_ctime < before_s:
+                elif pattern.fullmatch(entry.name):
                     yield Path(entry.path)
 
 
-def _is_test(entry: os.DirEntry[str]) -> bool:
-    if entry.name in _SHARED_SETTINGS:
-        return bool(_PYTEST_SECTION.search(read_text(Path(entry.path))))
-    return bool(_TEST_FILE.fullmatch(entry.name))
+def _named_modules(root: Path, judge: str) -> Iterator[Path]:
+    """Yields `lib/checks.py` for `unittest lib.checks.Class`."""
+    for name in " ".join(_UNITTEST_NAMES.findall(judge)).split():
+        path = root
+        for part in re.findall(r"[^./]+", name):
+            if os.path.isfile(module := path / f"{part}.py"):
+                yield module
+            path /= part
+
+
+def _test_directory(path: Path, root: Path) -> Path:
+    """Returns the outermost directory of tests that holds a file, or else the file."""
+    parents = reversed(path.relative_to(root).parents)
+    return next((root / one for one in parents if one.name in _TEST_DIRECTORIES), path)
