@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, BinaryIO, Final, Self
 
 import msgspec
@@ -13,7 +13,6 @@ import msgspec
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
     from pathlib import Path
 
 _DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
@@ -36,7 +35,8 @@ class RunFiles:
         self.copies: Final[dict[str, Path]] = {}
         self.cleanup: Final = ExitStack()
         try:
-            self._root = os.open(path, _DIRECTORY_FLAGS)
+            self._directories = {"": os.open(path, _DIRECTORY_FLAGS)}
+            """Each stays open, because a run has few directories but a log for every task."""
         except OSError as error:
             raise self.error("", error.strerror) from error
 
@@ -47,19 +47,18 @@ class RunFiles:
         self.close()
 
     def close(self) -> None:
-        if self._root >= 0:
-            os.close(self._root)
-            self._root = -1
+        while self._directories:
+            os.close(self._directories.popitem()[1])
         self.cleanup.close()
 
     def open(self, name: str, bytes_max: int | None = None) -> BinaryIO | None:
         """Opens a file of at most `bytes_max`; returns None if it does not exist."""
         folder, _, leaf = name.rpartition("/")
         try:
-            with self._directory(folder) as parent:
-                # Merely opening a device can have effects.
-                self._check(name, os.lstat(_component(leaf), dir_fd=parent), bytes_max)
-                descriptor = os.open(leaf, _FILE_FLAGS, dir_fd=parent)
+            parent = self._directory(folder)
+            # Merely opening a device can have effects.
+            self._check(name, os.lstat(_component(leaf), dir_fd=parent), bytes_max)
+            descriptor = os.open(leaf, _FILE_FLAGS, dir_fd=parent)
         except FileNotFoundError:
             return None
         except OSError as error:
@@ -97,8 +96,7 @@ class RunFiles:
     def names(self, folder: str) -> list[str]:
         """Returns the sorted entries of a directory; none if it does not exist."""
         try:
-            with self._directory(folder) as descriptor:
-                return sorted(os.listdir(descriptor))
+            return sorted(os.listdir(self._directory(folder)))
         except FileNotFoundError:
             return []
         except OSError as error:
@@ -120,17 +118,16 @@ class RunFiles:
         if bytes_max is not None and status.st_size > bytes_max:
             raise self.error(name, f"it is larger than {bytes_max:,} bytes")
 
-    @contextmanager
-    def _directory(self, folder: str) -> Generator[int]:
-        descriptor = os.open(".", _DIRECTORY_FLAGS, dir_fd=self._root)
-        try:
-            for part in folder.split("/") if folder else ():
-                parent = descriptor
-                descriptor = _open_directory(_component(part), parent)
-                os.close(parent)
-            yield descriptor
-        finally:
-            os.close(descriptor)
+    def _directory(self, folder: str) -> int:
+        if not self._directories:
+            raise OSError(errno.EBADF, os.strerror(errno.EBADF))
+        if folder not in self._directories:
+            path = ""
+            for part in folder.split("/"):
+                parent, path = self._directories[path], os.path.join(path, _component(part))
+                if path not in self._directories:
+                    self._directories[path] = _open_directory(part, parent)
+        return self._directories[folder]
 
 
 def _open_directory(name: str, parent: int) -> int:
