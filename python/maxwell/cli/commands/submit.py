@@ -136,7 +136,7 @@ def build_work(target: str, options: dict[str, Any], address: Address) -> Submis
     options["vary"] = _read_vary(options["vary"]) if options["vary"] else None
     options["stdin"], options["files"] = split_inputs(options["stdin"])
     assigned = [text.partition("=")[0] for text in options["env"] if "=" in text]
-    shell = Shell(assigned, options.pop("env_files"), lambda text: print_note(f"maxwell: {text}"))
+    shell = Shell(assigned, options.pop("env_files"), _print_note)
     options["env"] = read_variables(options["env"], shell.env_files)
     terms = cast("Terms", options)
     program = _script_command(target, terms, address) if is_script else [target]
@@ -232,3 +232,7 @@ def _script_command(script: str, terms: Terms, address: Address) -> list[str]:
 def _report_upload(content: UploadFile) -> None:
     if content.size >= UPLOAD_NOTICE_BYTES:
         print_note(f"maxwell: sending {content.path}, {content.size >> 20:,} MiB")
+
+
+def _print_note(text: str) -> None:
+    print_note(f"maxwell: {text}")
