@@ -9,15 +9,28 @@ from pathlib import Path
 import pytest
 
 from maxwell.client.sync import SyncNode, connect_sync
+from maxwell.energy.stored_core_power import load_core_power
 from maxwell.errors import GrantError
 from maxwell.market.grants.token import Terms, narrow
 from maxwell.records.api.models import NewGrant
+from maxwell.records.api.state_dir import CORE_POWER_FILE
 from support.node.backed_up_daemon import call, running_daemon
 from support.program import await_true
 
 
 def balances(node: SyncNode) -> dict[str, int]:
     return {account.name: account.balance_credits for account in node.accounts()}
+
+
+def test_node_that_is_restored_elsewhere_keeps_its_price_of_cpu_time(tmp_path: Path) -> None:
+    state, moved, copy = tmp_path / "node", tmp_path / "moved", tmp_path / "copy.db"
+    with running_daemon(state):
+        assert call("backup", copy, "--node", state).returncode == 0
+    assert call("restore", copy, "--node", moved).returncode == 0
+    before, after = (
+        load_core_power(one / CORE_POWER_FILE, is_new_node=False) for one in (state, moved)
+    )
+    assert after == before
 
 
 def test_backup_requires_explicit_restore(tmp_path: Path) -> None:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
+from maxwell.energy.stored_core_power import store_core_power
 from maxwell.errors import ConfigError, NodeError
 from maxwell.gateway.shared.object_owners import PAGE_RECORDS, OwnerFile, Record
 from maxwell.market.receipts.key import (
@@ -35,7 +36,13 @@ from maxwell.node.storage.backup_encryption import decrypt_rows, write_encrypted
 from maxwell.node.storage.database import Store
 from maxwell.node.storage.redo_log import RedoLog, read_redo_file
 from maxwell.node.storage.state import BootRecord
-from maxwell.records.api.state_dir import DATABASE_FILE, FENCE_FILE, OWNERS_FILE, StateDirectory
+from maxwell.records.api.state_dir import (
+    CORE_POWER_FILE,
+    DATABASE_FILE,
+    FENCE_FILE,
+    OWNERS_FILE,
+    StateDirectory,
+)
 from maxwell.records.segments import LogChunk
 from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.user_file_io import put_file
@@ -219,6 +226,10 @@ def restore(
             moved = _move_foreign_records(state, key.public)
             if _public_key(temp_path) != key.public or not state.records.exists():
                 _restart_audit_trail(temp_path)
+            # `up` would take a database without this file for that of an old node.
+            is_new = not (state.database.exists() or (state.path / FENCE_FILE).exists())
+            if is_new and not (state.path / CORE_POWER_FILE).exists():
+                store_core_power(state.path / CORE_POWER_FILE)
             _absorb_logs(state.database)
             if source is not None and state.database.exists():
                 state.database.replace(state.path / REPLACED_DATABASE_FILE)
