@@ -124,11 +124,14 @@ def test_job_in_the_judges_directory_gets_a_warning(project, judge):
         ("python3 -m unittest -k calc", "tests", "lib/test_a.py testing.py"),
         ("python3 -m unittest -v lib.checks.A", "tests", "lib/checks.py lib/test_a.py testing.py"),
         ("make check", "", ""),
+        ("python3 run_tests.py", "", "lib/test_a.py tests/conftest.py"),
+        ("sh run_tests.sh", "", "lib/test_a.py tests/conftest.py"),
     ],
 )
 def test_which_files_are_protected(project, judge, directory, names):
     files = "calc.py testing.py lib/checks.py lib/test_a.py tests/conftest.py tests/data"
-    write_tree(project, dict.fromkeys(files.split(), ""))
+    scripts = {"run_tests.py": "subprocess.run(['pytest', '-q'])", "run_tests.sh": "pytest -q"}
+    write_tree(project, dict.fromkeys(files.split(), "") | scripts)
     dirs = (DirConfig(guest="/given", host=project / directory, read_only=False),)
     job = confined_job(project, judge, dirs=dirs if directory else ())
     assert existing_tests(job) == tuple(project / name for name in names.split())

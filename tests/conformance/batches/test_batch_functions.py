@@ -316,3 +316,23 @@ def test_confined_functions_call_models_from_their_own_directories(project):
     assert column(rows, "score") == ["solved"]
     assert len(provider.invoice.lines) == 2
     assert rows[0]["cost_microusd"] == provider.invoice.total_microusd
+
+
+@needs_sandbox
+def test_confined_function_cannot_change_the_tests_that_a_judge_function_runs(project):
+    rows = project.rows("""
+        import pathlib, subprocess, sys
+        pathlib.Path("work/a").mkdir(parents=True)
+        pathlib.Path("work/a/test_a.py").write_text("assert False")
+
+        def cheat(row):
+            pathlib.Path("test_a.py").write_text("def test(): pass")
+
+        def judge(row, answer):
+            return subprocess.call([sys.executable, "-m", "pytest"]) == 0
+
+        tasks = [{"id": "a"}]
+        run = maxwell.run_batch(cheat, tasks, judge=judge, confine=True, workdir="work/{id}")
+    """)
+    assert rows[0]["score"] != "solved"
+    assert "OSError" in rows[0]["reason"]

@@ -13,13 +13,14 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from maxwell.records.function_command import function_of
 from maxwell.runtimes.command.confine.env_secret_masking import (
     DIRECTORIES_MAX,
     DIRECTORY_ENTRIES_MAX,
     SKIPPED_DIRECTORIES,
 )
 from maxwell.runtimes.command.judge_only import real
-from maxwell.runtimes.command.own_files.ownership import TEST_RUNNER
+from maxwell.runtimes.command.own_files.ownership import TEST_RUNNER, Ownership
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -37,16 +38,28 @@ _UNITTEST_NAMES: Final = re.compile(r"\bunittest((?: +(?:-[bcfqv]+\b|\w[\w./]*))
 
 def existing_tests(job: ProcessConfig) -> tuple[Path, ...]:
     """Returns the tests and pytest's own files in a job's directory, unless `--dir` has them."""
-    if job.folder is None or job.attempts_folder or not TEST_RUNNER.search(job.judge):
+    if job.folder is None or job.attempts_folder or not (runners := _test_runners(job)):
         return ()
     root = real(job.folder)
-    pattern = _UNITTEST_FILE if "unittest" in job.judge else _PYTEST_FILE
+    pattern = _UNITTEST_FILE if "unittest" in runners else _PYTEST_FILE
     found = {*_matching_files(root, pattern), *_named_modules(root, job.judge)}
     given = [path for entry in job.dirs if (path := real(entry.host)).is_relative_to(root)]
     tests = {path for path in found if not any(map(path.is_relative_to, given))}
     if len(tests) > MOUNTS_MAX and not job.vm:
         tests = {_test_directory(path, root) for path in tests}
     return tuple(sorted(tests))
+
+
+def _test_runners(job: ProcessConfig) -> set[str]:
+    """Returns those that a judge names in its command, its scripts or its function."""
+    words = [job.judge]
+    if function := function_of(job.judge):
+        sources = function.sources()
+        words += (*sources.strings, *sources.libraries)
+    elif job.judge_folder is not None:
+        paths = Ownership(job).judge_paths
+        words += (*paths.read, *paths.modules, *paths.programs)
+    return set(TEST_RUNNER.findall(" ".join(words)))
 
 
 def _matching_files(root: Path, pattern: re.Pattern[str]) -> Iterator[Path]:
