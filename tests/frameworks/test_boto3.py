@@ -17,5 +17,5 @@ def test_bill_equals_invoice(harness_project, is_confined):
         run = harness_project.run_agent("boto3", bedrock.environ() | {"MODEL": SONNET}, *options)
     assert (run.code, run.stdout.splitlines()) == (0, [ANSWER] * 2), run.stderr
     assert (run.billed("calls"), run.billed("cost_microusd")) == (2, sum(bedrock.invoice))
-    assert ("AWS credentials (AWS_ACCESS_KEY_ID)" in run.stderr) != is_confined
+    assert "only Amazon Bedrock calls are counted" in run.stderr
     assert SECRET not in run.stderr
