@@ -71,6 +71,7 @@ def test_date_range_without_usage(maxwell: Maxwell) -> None:
         (("--since", "today", "--until", "2019-12"), "after --until"),
         (("--since", "1/2/2020"), "invalid date"),
         (("--csv", "--json"), "mutually exclusive"),
+        (("--run", ".", "runs/b"), "--run runs/b"),
         ((), "no node is running"),
     ],
 )

@@ -133,6 +133,8 @@ def command(
         check_outside_runs(target)
     elif with_judge:
         raise click.UsageError("--with-judge requires --html or --share")
+    if runs and batch and "/" in batch:  # No batch has such a name.
+        raise click.UsageError(f"to compare runs, give each its own option: --run {batch}")
     if len(runs) > 1:
         _reject(("batch", "since", "until", "share", "local", "node"), "a second --run")
         _compare_runs(runs, html, by, csv=csv, json=json, with_judge=with_judge)
