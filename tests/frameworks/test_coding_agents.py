@@ -47,6 +47,9 @@ def project(harness_project, installation, provider, monkeypatch):
     (home / "maxwell").chmod(0o755)
     paths = home, packages / "codex_cli_bin/bin", packages / "claude_agent_sdk/_bundled"
     harness_project.environ["PATH"] = ":".join([*map(str, paths), harness_project.environ["PATH"]])
+    # Codex puts the helper of its sandbox in its home, but not if that is a temporary directory.
+    (home / "tmp").mkdir(exist_ok=True)
+    harness_project.environ["TMPDIR"] = str(home / "tmp")
     harness_project.execute("git", "init").check_returncode()
     (harness_project.directory / "note.txt").write_text(NOTE)
     return harness_project

@@ -28,6 +28,7 @@ def test_ten_tasks_include_their_sandboxes_and_leave_none(project, provider, mon
         done = project.execute(
             *(sys.executable, "-m", "maxwell", "submit", "--node", nodes.home.state),
             *("--name", "eval", "--tasks", "tasks.csv", "--total-spend-max", "1USD"),
+            "--no-preload",  # A shared process would use energy that belongs to no task.
             *("--parallel", "2", "--", "python", PROGRAMS / "sandbox_agent.py"),
             environ=provider.environ("openai"),
         )
