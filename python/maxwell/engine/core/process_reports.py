@@ -144,7 +144,8 @@ def process_record(entry: ProcessEntry) -> ProcessRecord:
         born_ns=born_ns
         if entry.launch.launched_ns is None
         else min(born_ns, entry.launch.launched_ns),
-        died_ns=slot.died_ns or entry.ended_ns,
+        # A lost cell's jobs end at the last settlement, which can precede their start.
+        died_ns=slot.died_ns or max(born_ns, entry.ended_ns),
         cell=-1 if entry.cell is None else entry.cell,
         last_bid_ppm=slot.bid_ppm,
         last_price_ppm=slot.price_ppm,
