@@ -124,6 +124,8 @@ def test_submitted_command_earns_every_type_of_reward(kind, tmp_path):
         daemon.start()
         stack.callback(daemon.stop)
         daemon.await_ready()
+        if join:
+            daemon.await_members("a")
         flags = ("--name=job", "--funds=200J", "--wait", *(f"--reward={n}" for n in rewards))
         output_of("submit", "--node", daemon.state, *flags, "--", sys.executable, "-c", code)
         (record,) = json.loads(daemon.request("wait", "job", "--json"))

@@ -161,7 +161,7 @@ def test_connections_reach_the_guest_and_survive_a_suspension(tmp_path):
         assert {client.recv(1) for client in held} == {b"a"}
         waiting = clients.connect(IPV4, b"b")
         # The guest can still open connections of its own.
-        assert clients.run("maxwell guest status; echo ended")[1].endswith(b"ended\n")
+        assert clients.run("maxwell guest status 2>&1; echo ended")[1].endswith(b"ended\n")
         reader, sleeper = map(clients.start, ("echo; head -1", "echo; sleep 600"))
         assert all(client.recv(1, socket.MSG_PEEK) for client in (reader, sleeper))
 
