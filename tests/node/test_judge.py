@@ -94,9 +94,9 @@ def check_tests_are_protected(node, directory, **terms):
         return bool(node.client.submit(["sh", "-c", script], **terms, **more).wait().results)
 
     written = dict.fromkeys(("pyproject.toml", "lib/tests/test_new.py"), "pass\n")
-    edits = "".join(f"echo pass > {name}; " for name in written)
-    edits += "".join(f"echo > {name}; rm {name}; " for name in tests if name != "testcalc.py")
-    assert not is_solved(edits + "sed -i s/assert/not/ testcalc.py; mv lib .old")
+    edits = "".join(f"echo > {name}; rm {name}; " for name in tests if name != "testcalc.py")
+    edits += "sed -i s/assert/not/ testcalc.py; mv lib .old; mkdir -p lib/tests; "
+    assert not is_solved(edits + "".join(f"echo pass > {name}; " for name in written))
     assert read_tree(directory).items() >= (tests | written).items()
     # A restart can still correct the test that its first attempt has added.
     script = "echo is_done = True > work.py; test -e test_own.py && : > test_own.py && exit; "

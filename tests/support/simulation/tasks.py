@@ -115,5 +115,6 @@ async def send_resume(batch, via, **fields):
     """Continues a finished batch as `maxwell resume` does, and does not wait for it."""
     batch.retries += 1
     work = await via.client.ask(requests.retry_submission(batch.name, resume=True))
-    work = replace(work, process=work.process | {"env": PROVIDER_KEY}, **fields)
+    env = work.process.get("env", {}) | PROVIDER_KEY
+    work = replace(work, process=work.process | {"env": env}, **fields)
     await via.client.ask(requests.submit(work))
