@@ -318,10 +318,24 @@ def test_confined_functions_call_models_from_their_own_directories(project):
     assert rows[0]["cost_microusd"] == provider.invoice.total_microusd
 
 
-@needs_sandbox
-def test_confined_function_cannot_change_the_tests_that_a_judge_function_runs(project):
+def test_function_can_use_a_pool_of_processes(project):
     rows = project.rows("""
-        import pathlib, subprocess, sys
+        from concurrent.futures import ProcessPoolExecutor
+
+        def pooled(row):
+            with ProcessPoolExecutor(1) as pool:
+                return list(pool.map(abs, [-1]))
+
+        run = maxwell.run_batch(pooled, ["a"])
+    """)
+    assert column(rows, "job_output") == ["[1]"]
+
+
+@needs_sandbox
+@pytest.mark.parametrize("words", [["python3", "-m", "pytest"], "pytest --tb=short"])
+def test_confined_function_cannot_change_the_tests_that_a_judge_function_runs(project, words):
+    rows = project.rows(f"""
+        import pathlib, subprocess
         pathlib.Path("work/a").mkdir(parents=True)
         pathlib.Path("work/a/test_a.py").write_text("assert False")
 
@@ -329,10 +343,10 @@ def test_confined_function_cannot_change_the_tests_that_a_judge_function_runs(pr
             pathlib.Path("test_a.py").write_text("def test(): pass")
 
         def judge(row, answer):
-            return subprocess.call([sys.executable, "-m", "pytest"]) == 0
+            return subprocess.call({words!r}, shell={isinstance(words, str)}) == 0
 
-        tasks = [{"id": "a"}]
-        run = maxwell.run_batch(cheat, tasks, judge=judge, confine=True, workdir="work/{id}")
+        tasks = [{{"id": "a"}}]
+        run = maxwell.run_batch(cheat, tasks, judge=judge, confine=True, workdir="work/{{id}}")
     """)
     assert rows[0]["score"] != "solved"
     assert "OSError" in rows[0]["reason"]

@@ -36,7 +36,8 @@ _STARTER: Final = b"""\
 import os, sys
 sys.path.insert(0, os.path.dirname(__file__))  # PYTHONSAFEPATH leaves it out.
 from maxwell_runner import main
-sys.exit(main())
+if __name__ == "__main__":  # The workers of multiprocessing import this file.
+    sys.exit(main())
 """
 """Python loads an imported module from its bytecode, but would compile a script in every job."""
 

@@ -7,12 +7,13 @@ import os
 import re
 from pathlib import Path, PurePath
 from types import CodeType
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.batch.functions.own_modules import is_library_path
 from maxwell.batch.functions.pickling import variables_of
 from maxwell.records.function_command import FunctionSources
 from maxwell.runtimes.command.own_files.named_paths import paths_of_code
+from maxwell.runtimes.command.own_files.ownership import TEST_RUNNER
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -30,12 +31,13 @@ def sources_of(
     module_files = [Path(module.path) for module in modules if module.path]
     named = paths_of_code(module_files)
     strings = (named.read - named.written).union(*map(_strings, functions))
+    runners = TEST_RUNNER.findall(" ".join(strings))  # A command line is no path.
     scripts = {os.path.abspath(function.__code__.co_filename) for function in functions}
     files = {*map(str, module_files), *filter(os.path.isfile, scripts)}
     return FunctionSources(
         files=sorted(file for file in files if file.isprintable() and not is_library_path(file)),
         libraries=sorted({name.partition(".")[0] for name in libraries}),
-        strings=sorted(filter(_PATH.fullmatch, strings)),
+        strings=sorted({*filter(_PATH.fullmatch, strings), *runners}),
     )
 
 
@@ -48,5 +50,7 @@ def _strings(function: FunctionType) -> Iterator[str]:
             loads = (one for one in dis.get_instructions(value) if one.opname == "LOAD_GLOBAL")
             names.update(one.argval for one in loads)
             values += value.co_consts
+        elif type(value) is tuple:  # A list of constants is compiled to one.
+            values += cast("tuple[object, ...]", value)
     values += (value for name, value in variables_of(function) if name in names)
     return (str(value) for value in values if issubclass(type(value), str | PurePath))
