@@ -123,18 +123,30 @@ def test_job_in_the_judges_directory_gets_a_warning(project, judge):
         ("pytest", "lib", "tests/conftest.py"),
         ("python3 -m unittest -k calc", "tests", "lib/test_a.py testing.py"),
         ("python3 -m unittest -v lib.checks.A", "tests", "lib/checks.py lib/test_a.py testing.py"),
+        ("python3 -m unittest solution", "tests", "lib/test_a.py testing.py"),
         ("make check", "", ""),
         ("python3 run_tests.py", "", "lib/test_a.py tests/conftest.py"),
         ("sh run_tests.sh", "", "lib/test_a.py tests/conftest.py"),
     ],
 )
 def test_which_files_are_protected(project, judge, directory, names):
-    files = "calc.py testing.py lib/checks.py lib/test_a.py tests/conftest.py tests/data"
+    files = (
+        "calc.py solution.py testing.py lib/checks.py lib/test_a.py tests/conftest.py tests/data"
+    )
     scripts = {"run_tests.py": "subprocess.run(['pytest', '-q'])", "run_tests.sh": "pytest -q"}
     write_tree(project, dict.fromkeys(files.split(), "") | scripts)
     dirs = (DirConfig(guest="/given", host=project / directory, read_only=False),)
     job = confined_job(project, judge, dirs=dirs if directory else ())
     assert existing_tests(job) == tuple(project / name for name in names.split())
+
+
+@pytest.mark.slow
+def test_confined_job_can_replace_the_test_that_an_earlier_one_wrote(node, project):
+    skip_without_sandbox()
+    command = ["sh", "-c", "echo $MAXWELL_INDEX > test_own.py"]
+    terms = {"confine": True, "cwd": project, "count": 2, "parallel": 1}
+    node.client.submit(command, judge="true pytest", **terms).wait()
+    assert (project / "test_own.py").read_text() == "2\n"
 
 
 @pytest.mark.slow

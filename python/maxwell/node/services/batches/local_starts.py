@@ -193,6 +193,12 @@ class LocalStarts:
             self._registry.save_exit(batch, index)
             return
         config, job = prepared
+        is_shared = config.folder == batch.core.config.folder
+        if config.confine and config.judge and is_shared and admitted.tests is None:
+            from maxwell.runtimes.command.own_files.judge_tests import existing_tests
+
+            # They are listed once, so that a task can replace a test that the one before wrote.
+            admitted = batch.admitted = replace(admitted, tests=existing_tests(config))
         if job.kept is not None:
             self._judged_bytes += job.kept.log_bytes
         entry = self._engine.add(replace(config, start_after_ns=0), admitted, job)

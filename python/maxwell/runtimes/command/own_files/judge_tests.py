@@ -20,7 +20,7 @@ from maxwell.runtimes.command.confine.env_secret_masking import (
     SKIPPED_DIRECTORIES,
 )
 from maxwell.runtimes.command.judge_only import real
-from maxwell.runtimes.command.own_files.ownership import TEST_RUNNER, Ownership
+from maxwell.runtimes.command.own_files.ownership import TEST_RUNNER, WORK_NAME, Ownership
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -76,11 +76,11 @@ def _matching_files(root: Path, pattern: re.Pattern[str]) -> Iterator[Path]:
 
 
 def _named_modules(root: Path, judge: str) -> Iterator[Path]:
-    """Yields `lib/checks.py` for `unittest lib.checks.Class`."""
+    """Yields `lib/checks.py` for `unittest lib.checks.Class`, but not the job's `solution.py`."""
     for name in " ".join(_UNITTEST_NAMES.findall(judge)).split():
         path = root
         for part in re.findall(r"[^./]+", name):
-            if os.path.isfile(module := path / f"{part}.py"):
+            if os.path.isfile(module := path / f"{part}.py") and not WORK_NAME.match(part):
                 yield module
             path /= part
 

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 TEST_RUNNER: Final = re.compile(r"\b(pytest|unittest)\b")
 _TESTS: Final = re.compile(r"tests?|(test_.*|.*_test|conftest)\.py|pytest\.ini")
-_WORK_NAME: Final = re.compile(r"(solution|submission|out(put)?|result|program|prediction)s?\b")
+WORK_NAME: Final = re.compile(r"(solution|submission|out(put)?|result|program|prediction)s?\b")
 _JUDGE_NAME: Final = re.compile(r"test|check|judge|grade|eval|expect|key|gold|truth|answers")
 _JUDGE_WORD: Final = re.compile(rf"(?<![a-z])({_JUDGE_NAME.pattern})(s|ed)?(?![a-z])")
 _VALUE_LENGTH_MAX: Final = 128
@@ -78,7 +78,7 @@ class Ownership:
     @cached_property
     def judge_code(self) -> Files:
         code = self._all_judge_code
-        work = filter(self._is_work, matching(code, self.judge_home, _WORK_NAME))
+        work = filter(self._is_work, matching(code, self.judge_home, WORK_NAME))
         return outside(code, frozenset(work))
 
     @cached_property
@@ -130,7 +130,7 @@ class Ownership:
         """Returns whether the job is to write a relative path, which is no input and no test."""
         if not self._is_work(self.judge_home / name):
             return False
-        if name in self._written or _WORK_NAME.match(name):
+        if name in self._written or WORK_NAME.match(name):
             return True
         if _JUDGE_WORD.search(name) or name in map(os.path.normpath, self.command_paths.read):
             return False
@@ -169,7 +169,7 @@ class Ownership:
         if self.judge_home not in path.parents or path in members(self.command_code):
             return False
         name = str(path.relative_to(self.judge_home))
-        if _WORK_NAME.match(name) or not os.path.lexists(path):
+        if WORK_NAME.match(name) or not os.path.lexists(path):
             return name in self._written or name in self._mentioned
         is_judges = path in members(self._all_judge_code) or _JUDGE_NAME.search(name)
         return name in self._written and not is_judges
