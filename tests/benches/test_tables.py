@@ -69,14 +69,6 @@ def test_overhead_below_that_of_a_no_op_is_inconclusive(
     assert render(tmp_path, MACHINE, result)[2].split(" | ")[1] == verdict
 
 
-@pytest.mark.parametrize("peer", ["0.3.0", "single node of 0.4.0"])
-def test_earlier_release_is_not_shown_but_its_bound_is(tmp_path: Path, peer: str) -> None:
-    result = measurement(
-        "call", 7.0, "ms", peer=peer, peer_value=10.0, target=6.0, target_times_peer=0.6, ok=False
-    )
-    assert render(tmp_path, MACHINE, result)[2] == "| call | 7 ms, **missed** | ≤ 6 ms |"
-
-
 def test_comparison_table_shows_baselines_in_parentheses(tmp_path: Path) -> None:
     text = render(
         tmp_path,

@@ -7,7 +7,6 @@ for running it.
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -33,9 +32,6 @@ _SCALES: Final = {
 """Maps a unit to its size in base units and the unit names in steps of 1,000."""
 
 _UNIT_LABELS: Final = {"times": "×", "1/s": "per second"}
-
-_EARLIER_RELEASE: Final = re.compile(r"(single node of )?\d+\.\d+\.\d+")
-"""Matches a baseline that is a release of Maxwell. The manual compares only with peers."""
 
 _NOISE_CONTROLS: Final = frozenset({"command_cpu_added"})
 """The measurements whose baseline does nothing, so that its figure is the machine's noise."""
@@ -90,7 +86,7 @@ def render_benchmark(name: str, file: Path | None = None) -> Iterator[str]:
         yield from _comparison(
             [measurement for measurement in compared if _group(measurement) == group]
         )
-    yield from _list([_without_release(one) for one in measurements if one.row is None])
+    yield from _list([one for one in measurements if one.row is None])
     host = machine_label(machine.date, machine.cpu, machine.cores)
     load = machine.load_1_5_15[0]
     yield f"`{machine.command}`, {host}, initial load {load:g}, took {machine.took_s} s."
@@ -109,13 +105,6 @@ def read_results(name: str, file: Path) -> tuple[Machine | None, list[Measuremen
         else:
             measurements.append(msgspec.json.decode(line, type=Measurement))
     return machine, measurements
-
-
-def _without_release(measurement: Measurement) -> Measurement:
-    """Drops a baseline that is an earlier release, but keeps the bound that it gave."""
-    if not _EARLIER_RELEASE.fullmatch(measurement.peer or ""):
-        return measurement
-    return msgspec.structs.replace(measurement, peer=None, peer_value=None, target_times_peer=None)
 
 
 def _group(measurement: Measurement) -> str:
