@@ -337,6 +337,16 @@ def test_large_batch_lists_some_tasks_and_prefers_unsolved_ones(tmp_path):
     browse(tmp_path, check)
 
 
+def test_answer_without_a_judge_is_not_marked_as_solved(tmp_path):
+    run_batch(tmp_path, [{"id": "a"}], "--", "echo", "wrong")
+    write_page(tmp_path)
+
+    async def check(page):
+        assert await page.texts(".task .verdict") == ["✓ succeeded (not judged)"]
+
+    browse(tmp_path, check)
+
+
 def test_long_answers_keep_their_start_and_end(tmp_path):
     run_batch(tmp_path, [{"id": "a"}], "--", "seq", "50000")
     notices = write_page(tmp_path)

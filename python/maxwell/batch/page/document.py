@@ -269,6 +269,8 @@ def shared_status(status: Process) -> dict[str, object]:
         "batch": {
             "count": progress.count,
             "succeeded": progress.succeeded,
+            "has_exact_values": progress.has_exact_values,
+            "has_judge": progress.has_judge,
             "skipped": progress.skipped,
             "delays_ns": progress.delays_ns,
             "total_spend_max_microusd": progress.total_spend_max_microusd,

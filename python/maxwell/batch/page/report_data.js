@@ -51,7 +51,7 @@ function navigate(changes) {
 
 const SCORES = ["solved", "unsolved", "unscored"];
 const SCORE_MARKS = { solved: "✓", unsolved: "✗", unscored: "?" };
-const verdictBadge = (score, text = score) => make("span", `verdict ${score}`, `${SCORE_MARKS[score]} ${text}`);
+const verdictBadge = (score, text = score) => make("span", `verdict ${score}`, `${SCORE_MARKS[score]} ${scoreName(text, summary.status.batch)}`);
 const decidingAttempt = run => run.attempts.find(attempt => attempt.is_deciding);
 // The way in which a run is unsolved, or else its score.
 const labelOf = run => run.score === "unsolved" && decidingAttempt(run)?.failure || run.score;

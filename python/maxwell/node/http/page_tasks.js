@@ -79,7 +79,7 @@ class TaskView {
     const cells = ({ name, values, result }) => {
       const number = key => Number(result[key] ?? 0);
       return [name.split("@")[0], ...columns.map(column => short(values[column] ?? "")),
-        taskLabel(result), ...ifGraded(String(taskGrade(result, batch.batch.scores?.grade_floor ?? 0))), result.reason ?? "",
+        scoreName(taskLabel(result), batch.batch), ...ifGraded(String(taskGrade(result, batch.batch.scores?.grade_floor ?? 0))), result.reason ?? "",
         integer(number("attempts")), integer(number("input_tokens") + number("output_tokens")),
         money(number("cost_microusd")) + unconfirmedMark(money, number("unconfirmed_microusd")),
         energy(number("energy_uj")) + unconfirmedMark(energy, number("unconfirmed_uj")),

@@ -15,9 +15,13 @@ function runCounts({ count, tasks_max: pilot, succeeded: solved, failed, cancell
   return { solved, unsolved, unscored: failed - unsolved + cancelled - outsidePilot, skipped, active, queued };
 }
 
+// These follow is_unjudged and solved_text in maxwell/batch/views/scores.py.
+const isUnjudged = progress => Boolean(progress.has_exact_values) && !progress.has_judge;
+const scoreName = (score, progress) => score === "solved" && isUnjudged(progress) ? "succeeded (not judged)" : score;
+
 function scoreText(progress) {
   const text = Object.entries(runCounts(progress)).filter(([, count], place) => count || place < 3)
-    .map(([key, count]) => `${integer(count)} ${key}`).join(", ");
+    .map(([key, count]) => `${integer(count)} ${count ? scoreName(key, progress) : key}`).join(", ");
   const extra = progress.scores?.extra_tries;
   if (!extra) return text;
   const tries = extra === 1 ? "extra try" : `${integer(extra)} extra tries`;
@@ -71,7 +75,7 @@ function batchDetails(batch) {
     progress.skipped && `skipped: ${integer(progress.skipped)} × not needed for the pick, which can be wrong`,
     (spent || limit) && `Spent ${money(spent)}${limit ? ` of ${money(Number(limit))}${batch.has_soft_limit ? " (soft limit)" : ""}` : ""}${confirmedSplit(batch)}`,
     energyParts(batch),
-    progress.succeeded && `Per solved task: ${spent ? `${money(confirmed / progress.succeeded)} and ` : ""}${energy(used / progress.succeeded)}`,
+    progress.succeeded && `Per ${isUnjudged(progress) ? "success" : "solved task"}: ${spent ? `${money(confirmed / progress.succeeded)} and ` : ""}${energy(used / progress.succeeded)}`,
     bits && used && `Verified ${round(bits)} bits, or ${round(bits / used * 1e6)} bits per joule`,
     ...largestFirst(progress.delays_ns).map(([kind, ns]) => `Time lost to ${waitedFor(kind)}: ${duration(Number(ns) / 1e6)}, summed over calls`),
   ].filter(Boolean);
