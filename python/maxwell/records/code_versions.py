@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import msgspec
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 
 class CodeVersion(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -14,6 +19,8 @@ class CodeVersion(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     files: dict[str, str] = {}
     """The SHA-256 of the first 20 files, by their paths from the directory that has them all."""
     file_count: int = 0
+    prompts_sha256: str = ""
+    """That of the sorted digests of its prompts and rubrics. Empty if none were tracked."""
     git_commit: str = ""
     """The commit that was checked out. The files may have differed from it."""
     scored_before: int = 0
@@ -22,6 +29,11 @@ class CodeVersion(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """The variables, `.env` file or prompts in which it differs from the agent before it."""
     is_unplanned: bool = False
     """Whether it appeared while attempts were running, which may have used either version."""
+
+
+def have_different_prompts(versions: Iterable[CodeVersion]) -> bool:
+    """A version without tracked prompts, as in a cluster, differs from none."""
+    return len({version.prompts_sha256 for version in versions} - {""}) > 1
 
 
 class BatchCode(msgspec.Struct, frozen=True, kw_only=True):

@@ -160,6 +160,20 @@ def test_notes_say_how_three_runs_differ(folder, tmp_path):
     )
 
 
+def test_edited_rubric_is_another_judge(tmp_path):
+    for out, accepted in (("first", "0"), ("same", "0"), ("edited", "1")):
+        (tmp_path / "rubric.txt").write_text(f"{accepted}\n")
+        run(tmp_path, out, TASKS[:1], "--judge 'grep -qxf rubric.txt' -- echo 1")
+
+    assert "the judges may differ" not in report(tmp_path, "--run first --run same")
+    assert "the judges may differ" in report(tmp_path, "--run first --run edited")
+    first, edited = (
+        json.loads(cli(tmp_path, f"audit {out} --json").out)["score"]["code"]
+        for out in ("first", "edited")
+    )
+    assert first["judges"] != edited["judges"]
+
+
 def test_unscored_tasks_are_neither_fixed_nor_broken(folder, tmp_path):
     script = "test {id} = broken && touch stuck && sleep 600; echo {new}"
     line = f"{JUDGE} --parallel 1 -- sh -c '{script}'"

@@ -118,6 +118,18 @@ def stranger(tmp_path, author, provider):
     return stranger
 
 
+def test_replay_with_another_rubric_has_another_judge(user):
+    judge = "--judge='grep -qwf rubric.txt'"
+    user.write({"rubric.txt": "one\n"})
+    user.run("first", judge)
+    user.write({"rubric.txt": "two\n"})
+
+    done = user.run("second", f"{judge} --replay=first")
+
+    assert "the agent's code matches, the judge's code differs" in done.err
+    assert "prompts (combined sha256 " in user.text("audit second")
+
+
 def test_edited_post_processing_is_free_and_gets_the_new_score(user):
     user.run("first", JUDGE)
     user.write({"agent.py": AGENT.replace("), sys.argv[1])", "), sys.argv[1].upper())")})

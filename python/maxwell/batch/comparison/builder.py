@@ -18,6 +18,7 @@ from maxwell.batch.publishing.sources import has_energy_meter
 from maxwell.batch.runs.exported_tasks import all_tasks
 from maxwell.batch.views.task_table import unused_title
 from maxwell.config.variants import combinations, rows_per_task, varied_names
+from maxwell.records.code_versions import have_different_prompts
 from maxwell.records.comparison import Changes
 from maxwell.records.energy_kind import rests_on_default
 from maxwell.records.judging import NO_JUDGE_COST
@@ -199,7 +200,7 @@ def _changes(before: GroupTally, after: GroupTally, names: Sequence[str]) -> Cha
 
 
 def _may_have_different_judges(runs: Sequence[ComparedRun]) -> bool:
-    """Compares the latest judges' commands, patterns for grades and code, where recorded.
+    """Compares the latest judges' commands, patterns for grades, code and rubrics, where recorded.
 
     A function's digest also covers its module and the list's columns, and a copy masks paths.
     """
@@ -210,5 +211,6 @@ def _may_have_different_judges(runs: Sequence[ComparedRun]) -> bool:
         grade = next((entry.options["grade"] for entry in latest if "grade" in entry.options), "")
         settings.add((judge, str(grade)))
     codes = [run.progress.code for run in runs]
-    digests = {code.judges[-1].sha256 for code in codes if code and code.judges}
-    return len(settings) > 1 or len(digests) > 1
+    judges = [code.judges[-1] for code in codes if code and code.judges]
+    digests = {version.sha256 for version in judges}
+    return len(settings) > 1 or len(digests) > 1 or have_different_prompts(judges)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
+from maxwell.batch.named_inputs import is_prompt
 from maxwell.records.code_versions import BatchCode, CodeVersion
 
 if TYPE_CHECKING:
@@ -38,7 +39,8 @@ class Code(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     Attributes:
         command_sha256: identifies its command line.
         function_sha256: that of the function that it runs, if any.
-        inputs: its prompts and other data; see `named_inputs`. These digests are never published.
+        inputs: its prompts and other data; see `named_inputs`. Settings may hold a guessable
+            secret, so only the prompts count in the `version`, which is published.
     """
 
     command_sha256: str = ""
@@ -70,16 +72,22 @@ class Code(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.command_sha256 != earlier.command_sha256 or bool(self.changed_files(earlier))
 
     def version(self) -> CodeVersion:
+        prompts = "".join(sorted(sha for path, sha in self.inputs.items() if is_prompt(path)))
+        version = CodeVersion(
+            sha256=self.function_sha256,
+            prompts_sha256=prompts and hashlib.sha256(prompts.encode()).hexdigest(),
+            git_commit=self.git_commit,
+        )
         if not (files := {path: sha for path, sha in self.files.items() if not is_env_file(path)}):
-            return CodeVersion(sha256=self.function_sha256, git_commit=self.git_commit)
+            return version
         root = commonpath([PurePath(path).parent for path in files])
         named = {str(PurePath(path).relative_to(root)): sha for path, sha in files.items()}
         listing = "".join(f"{named[name]}  {name}\n" for name in sorted(named))
-        return CodeVersion(
+        return replace(
+            version,
             sha256=hashlib.sha256(listing.encode()).hexdigest(),
             files=dict(list(named.items())[:_FILES_SHOWN]),
             file_count=len(named),
-            git_commit=self.git_commit,
         )
 
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.batch.replay.baseline import first_verdict, read_baseline
 from maxwell.batch.views.scores import names_text
 from maxwell.config.tasks import TaskTemplate
+from maxwell.records.code_versions import have_different_prompts
 from maxwell.records.list_digest import describe_tasks
 
 if TYPE_CHECKING:
@@ -89,6 +90,8 @@ def replay_outcome(run: SavedRun) -> ReplayOutcome | None:
 
 def _is_same(before: Sequence[CodeVersion], now: Sequence[CodeVersion]) -> bool | None:
     """The digest of a function also covers its paths and its process, so it can only confirm."""
+    if have_different_prompts((*before[-1:], *now[-1:])):
+        return False
     old, new = ({version.sha256 for version in versions} - {""} for versions in (before, now))
     if old and old == new:
         return True

@@ -24,7 +24,7 @@ def code_rows(code: BatchCode | None) -> Iterator[tuple[str, str]]:
         if text := _version_text(version):
             yield "agent code", ", ".join(filter(None, [text, _arrival(version)]))
     for number, version in enumerate(code.judges, 1):
-        if version.sha256:
+        if version.sha256 or version.prompts_sha256:
             prefix = "replaced: " if number < len(code.judges) else ""
             yield "judge code", prefix + _version_text(version)
 
@@ -67,6 +67,7 @@ def _version_text(version: CodeVersion) -> str:
             names += f" and {more:,} more"
         label = "combined sha256" if version.file_count > 1 else "sha256"
         parts.append(f"{names} ({label} {_digest(version)})")
-    if version.git_commit:
-        parts.append(f"git commit {version.git_commit[:_DIGITS]}")
-    return escaped(" at ".join(parts))
+    if version.prompts_sha256:
+        parts.append(f"prompts (combined sha256 {version.prompts_sha256[:_DIGITS]})")
+    commit = version.git_commit and f"git commit {version.git_commit[:_DIGITS]}"
+    return escaped(" at ".join(filter(None, [" with ".join(parts), commit])))
