@@ -30,7 +30,7 @@ CAUSE_WORDS: Final = {
     "output_max": "reached the 64 MiB limit on standard output",
     "output_lost": "the answer could not be stored",
     "timeout": "timed out",
-    "kill_requested": "killed on request",
+    "kill_requested": "killed or interrupted",
     "grant_ended": "the grant ended",
     "node_shutdown": "the node shut down",
     "node_lost": "the node was lost",

@@ -208,7 +208,7 @@ def test_interruption_is_not_blamed_for_earlier_failures():
     assert failures == [
         "unsolved: 1 × wrong answer (t2)",
         "unscored: 1 × exit code 75 (t3)",
-        "unscored: 1 × killed on request (t1)",
+        "unscored: 1 × killed or interrupted (t1)",
     ]
     assert "for the first failure, see `maxwell why b-2`" in explain_batch(status(batch))
 
