@@ -332,10 +332,13 @@ def test_function_can_use_a_pool_of_processes(project):
 
 
 @needs_sandbox
-@pytest.mark.parametrize("words", [["python3", "-m", "pytest"], "pytest --tb=short"])
-def test_confined_function_cannot_change_the_tests_that_a_judge_function_runs(project, words):
+@pytest.mark.parametrize(
+    "call", ["['python3', '-m', 'pytest']", "'pytest -q', shell=True", "WORDS"]
+)
+def test_confined_function_cannot_change_the_tests_that_a_judge_function_runs(project, call):
     rows = project.rows(f"""
         import pathlib, subprocess
+        WORDS = ["python3", "-m", "pytest"]
         pathlib.Path("work/a").mkdir(parents=True)
         pathlib.Path("work/a/test_a.py").write_text("assert False")
 
@@ -343,7 +346,7 @@ def test_confined_function_cannot_change_the_tests_that_a_judge_function_runs(pr
             pathlib.Path("test_a.py").write_text("def test(): pass")
 
         def judge(row, answer):
-            return subprocess.call({words!r}, shell={isinstance(words, str)}) == 0
+            return subprocess.call({call}) == 0
 
         tasks = [{{"id": "a"}}]
         run = maxwell.run_batch(cheat, tasks, judge=judge, confine=True, workdir="work/{{id}}")

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from maxwell.batch.functions.own_modules import SavedModule
 
 _PATH: Final = re.compile(r"[\w ./-]{1,255}")
+_COMMAND_WORDS_MAX: Final = 16
 
 
 def sources_of(
@@ -30,8 +31,12 @@ def sources_of(
     """Of a script, only the pickled `functions` count, because no job runs the rest of it."""
     module_files = [Path(module.path) for module in modules if module.path]
     named = paths_of_code(module_files)
-    strings = (named.read - named.written).union(*map(_strings, functions))
-    runners = TEST_RUNNER.findall(" ".join(strings))  # A command line is no path.
+    values = [value for function in functions for value in _values(function)]
+    strings = (named.read - named.written).union(_strings(values))
+    # A command line is no path, and a variable's list may be data.
+    lists = (cast("Sequence[object]", one) for one in values if type(one) in (list, tuple))
+    words = _strings(word for one in lists for word in one[:_COMMAND_WORDS_MAX])
+    runners = TEST_RUNNER.findall(" ".join([*strings, *words]))
     scripts = {os.path.abspath(function.__code__.co_filename) for function in functions}
     files = {*map(str, module_files), *filter(os.path.isfile, scripts)}
     return FunctionSources(
@@ -41,8 +46,8 @@ def sources_of(
     )
 
 
-def _strings(function: FunctionType) -> Iterator[str]:
-    """Yields a function's strings and paths: its constants, defaults and pickled variables."""
+def _values(function: FunctionType) -> list[object]:
+    """Returns a function's constants, defaults and pickled variables."""
     names = {*function.__code__.co_freevars}
     values: list[object] = [function.__code__, *(function.__defaults__ or ())]
     for value in values:
@@ -52,5 +57,8 @@ def _strings(function: FunctionType) -> Iterator[str]:
             values += value.co_consts
         elif type(value) is tuple:  # A list of constants is compiled to one.
             values += cast("tuple[object, ...]", value)
-    values += (value for name, value in variables_of(function) if name in names)
+    return values + [value for name, value in variables_of(function) if name in names]
+
+
+def _strings(values: Iterable[object]) -> Iterator[str]:
     return (str(value) for value in values if issubclass(type(value), str | PurePath))
