@@ -77,6 +77,11 @@ def is_settings(path: str) -> bool:
     return _SETTINGS.search(path) is not None
 
 
+def is_public_prompt(path: str) -> bool:
+    """Excludes settings such as `system_config.yaml`, whose digest may reveal a short secret."""
+    return is_prompt(path) and not is_settings(os.path.splitext(path)[0])
+
+
 def _may_be_input(directory: str, name: str) -> bool:
     if not _NO_INPUT.search("/".join(name.split("/")[-2:])):
         return True

@@ -483,6 +483,19 @@ def test_edit_of_a_prompt_or_of_settings_stops_the_batch(run, name):
     assert run.scores() == ["solved"] * 4
 
 
+def test_each_edit_of_a_prompt_is_signed(run):
+    Path("answers.py").write_text("ANSWER = open('prompt.txt').read()\n")
+    Path("prompt.txt").write_text("42")
+    Path("on-t2").write_text("echo 7 > prompt.txt; rm on-t2")
+    run.start("--parallel", "1", *JUDGE, *AGENT)
+    Path("prompt.txt").write_text("8")
+
+    run.again("resume", "--allow-new-agent")
+
+    code = json.loads(output_of("audit", "out", "--json"))["score"]["code"]
+    assert len({one["prompts_sha256"] for one in code["agents"]}) == 3
+
+
 @pytest.mark.parametrize("name", ["rubric.md", "judge_prompt.txt", "grading.toml"])
 def test_edit_of_a_rubric_stops_the_batch_and_judges_again(run, name):
     Path("judge.sh").write_text(f"grep -qxf {name}\n")

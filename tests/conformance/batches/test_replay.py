@@ -130,6 +130,17 @@ def test_replay_with_another_rubric_has_another_judge(user):
     assert "prompts (combined sha256 " in user.text("audit second")
 
 
+def test_copy_without_the_judge_has_no_digest_to_confirm_a_guess(user):
+    user.write({"rubric.txt": "one\n", "system_config.txt": "password"})
+    user.run("first", "--judge='grep -qwf rubric.txt'", f"{COMMAND} system_config.txt")
+
+    user.text("report --run=first --share=public")
+    user.text("report --run=first --share=whole --with-judge")
+
+    assert "prompts_sha256" not in user.text("audit public --json")
+    assert user.text("audit whole --json").count("prompts_sha256") == 1
+
+
 def test_edited_post_processing_is_free_and_gets_the_new_score(user):
     user.run("first", JUDGE)
     user.write({"agent.py": AGENT.replace("), sys.argv[1])", "), sys.argv[1].upper())")})

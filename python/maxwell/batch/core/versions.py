@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.batch.named_inputs import is_prompt
-from maxwell.records.code_versions import BatchCode, CodeVersion
+from maxwell.batch.named_inputs import is_public_prompt
+from maxwell.records.code_versions import BatchCode, CodeVersion, have_different_prompts
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
@@ -39,8 +39,8 @@ class Code(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     Attributes:
         command_sha256: identifies its command line.
         function_sha256: that of the function that it runs, if any.
-        inputs: its prompts and other data; see `named_inputs`. Settings may hold a guessable
-            secret, so only the prompts count in the `version`, which is published.
+        inputs: its prompts and other data; see `named_inputs`. Only the prompts count in the
+            `version`, which is published.
     """
 
     command_sha256: str = ""
@@ -72,7 +72,7 @@ class Code(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.command_sha256 != earlier.command_sha256 or bool(self.changed_files(earlier))
 
     def version(self) -> CodeVersion:
-        prompts = "".join(sorted(sha for path, sha in self.inputs.items() if is_prompt(path)))
+        prompts = "".join(sorted(sha for one, sha in self.inputs.items() if is_public_prompt(one)))
         version = CodeVersion(
             sha256=self.function_sha256,
             prompts_sha256=prompts and hashlib.sha256(prompts.encode()).hexdigest(),
@@ -184,7 +184,8 @@ def is_env_file(path: str) -> bool:
 def _is_same(last: CodeVersion, new: CodeVersion) -> bool:
     """Changed settings make a version new, unless an unplanned `last` has already listed them."""
     known = last.changed_env if last.is_unplanned else ()
-    return last.sha256 == new.sha256 and new.changed_env in ((), known)
+    has_same_files = last.sha256 == new.sha256 and not have_different_prompts((last, new))
+    return has_same_files and new.changed_env in ((), known)
 
 
 def has_verdict(result: TaskResult) -> bool:

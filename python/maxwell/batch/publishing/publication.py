@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
     from maxwell.records.api.models import BatchProgress
+    from maxwell.records.code_versions import BatchCode
     from maxwell.records.history import HistoryEntry
     from maxwell.records.private_terms import PrivateTerms
     from maxwell.records.task_results import Task
@@ -222,6 +223,7 @@ class Publication:
         assert status.batch, "BUG: the batch was masked"
         progress = replace(
             status.batch,
+            code=status.batch.code and self._code(status.batch.code),
             columns=tuple(self._columns),
             id_column=progress.id_column if progress.id_column in self._columns else "",
             vary={
@@ -230,6 +232,12 @@ class Publication:
             },
         )
         return replace(status, batch=progress)
+
+    def _code(self, code: BatchCode) -> BatchCode:
+        """Drops the digests that would confirm a guess at a withheld judge's rubric."""
+        if not self.withheld.has_judge:
+            return code
+        return replace(code, judges=tuple(replace(one, prompts_sha256="") for one in code.judges))
 
     def _history(self, history: bytes) -> bytes:
         """Drops the digests of lists that would confirm a guess at a part that is left out.
