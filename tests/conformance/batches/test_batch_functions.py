@@ -333,7 +333,7 @@ def test_function_can_use_a_pool_of_processes(project):
 
 @needs_sandbox
 @pytest.mark.parametrize(
-    "call", ["['python3', '-m', 'pytest']", "'pytest -q', shell=True", "WORDS"]
+    "call", ["['python3', '-m', 'pytest']", "'pytest --tb=short', shell=True", "WORDS"]
 )
 def test_confined_function_cannot_change_the_tests_that_a_judge_function_runs(project, call):
     rows = project.rows(f"""

@@ -142,7 +142,8 @@ def test_tasks_are_explained_listed_and_downloaded(site, tmp_path):
     async def check():
         async with open_page(CHROMIUM, tmp_path, f"{url}&job=eval") as page:
             await page.await_text("#batch-details", "unsolved: 1 × exit code 3 (eval-2)")
-            await page.await_text("#progress-text", "1 succeeded (not judged), 1 unsolved")
+            score = "1 succeeded (not judged), 1 unsolved, 0 unscored"
+            await page.await_text("#progress-text", score)
             await page.await_text("#batch-details", "Per success")
             await page.await_text("#tasks", f"eval-1{MARKUP}0succeeded (not judged)")
             await page.screenshot(tmp_path / "tasks.png")
