@@ -50,7 +50,7 @@ struct sched_ext_ops {
 #define ENOMEM 12
 #define EBUSY 16
 #define TASK_UNINTERRUPTIBLE 2
-#define PF_EXITING 4
+#define PF_SIGNALED 0x400
 #define SCX_TASK_QUEUED 1
 #define SCX_OPS_ENQ_LAST 2
 #define SCX_OPS_ENQ_EXITING 4

@@ -141,7 +141,7 @@ struct task {
     u64 vtime;
     u64 deadline_ns; /* of its interrupted turn */
     u64 queued_ns;   /* when it was first queued since it last ran, or zero */
-    u32 cgroup_slot, running_slot, queued_slot, standing_slot, exiting_slot, system_queue;
+    u32 cgroup_slot, running_slot, queued_slot, standing_slot, killed_slot, system_queue;
     u32 offers[OFFERS_MAX]; /* 2 (cpu + 1) + sweep parity; zero if unused */
     u32 rival_cpus[RIVAL_CPUS_MAX]; /* cpu + 1 for each of its standing bids; zero if unused */
     u32 standing_home;              /* the CPU of its remaining standing bid */

@@ -66,9 +66,10 @@ static __attribute__((noinline)) u32 slot_of(struct task_struct *p, struct task 
     struct job *job = job_at(slot);
     if (!job || !is_managed(job))
         slot = SYSTEM;
-    /* A killed task must be able to free its memory, so it runs as a system task and still pays. */
-    task->exiting_slot = p->flags & PF_EXITING ? slot : SYSTEM;
-    return task->exiting_slot ? SYSTEM : slot;
+    /* A killed task must be able to free its memory, so it runs as a system task and still pays.
+     * One that exits by itself keeps bidding, or short processes would exceed their job's cores. */
+    task->killed_slot = p->flags & PF_SIGNALED ? slot : SYSTEM;
+    return task->killed_slot ? SYSTEM : slot;
 }
 
 /* --- turns ---------------------------------------------------------------------------------- */
@@ -176,7 +177,7 @@ GLOBAL int end_turn(struct core *core, struct task *task, u64 total_ns, u32 weig
         core->urgent_credit_ns += ns;
         if (core->urgent_credit_ns > URGENT_CREDIT_NS_MAX)
             core->urgent_credit_ns = URGENT_CREDIT_NS_MAX;
-        return charge_advance(core, task->exiting_slot, ns);
+        return charge_advance(core, task->killed_slot, ns);
     }
     if (core->is_urgent_turn)
         core->urgent_credit_ns -= ns;
