@@ -141,6 +141,20 @@ def test_copy_without_the_judge_has_no_digest_to_confirm_a_guess(user):
     assert user.text("audit whole --json").count("prompts_sha256") == 1
 
 
+def test_withheld_rubric_is_not_taken_for_the_same_one(user):
+    skip_without_sandbox()
+    judge = "--judge='sh judge.sh'"
+    user.write({"judge.sh": "grep -qwf rubric.txt\n", "rubric.txt": "one\n"})
+    user.run("first", judge)
+    user.text("report --run=first --share=public")
+    user.write({"rubric.txt": "two\n"})
+
+    done = user.run("second", f"{judge} --confine --replay=public")
+
+    assert "the judge's code cannot be compared" in done.err
+    assert "the judges may differ" in user.text("report --run=public --run=second")
+
+
 def test_edited_post_processing_is_free_and_gets_the_new_score(user):
     user.run("first", JUDGE)
     user.write({"agent.py": AGENT.replace("), sys.argv[1])", "), sys.argv[1].upper())")})

@@ -90,11 +90,13 @@ def replay_outcome(run: SavedRun) -> ReplayOutcome | None:
 
 def _is_same(before: Sequence[CodeVersion], now: Sequence[CodeVersion]) -> bool | None:
     """The digest of a function also covers its paths and its process, so it can only confirm."""
-    if have_different_prompts((*before[-1:], *now[-1:])):
+    latest = (*before[-1:], *now[-1:])
+    if have_different_prompts(latest):
         return False
     old, new = ({version.sha256 for version in versions} - {""} for versions in (before, now))
     if old and old == new:
-        return True
+        # A copy may withhold the digest of its prompts, and a cluster records none.
+        return True if len({version.prompts_sha256 for version in latest}) == 1 else None
     return False if any(version.file_count for version in (*before, *now)) else None
 
 
