@@ -21,7 +21,7 @@ struct sched_entity { u64 sum_exec_runtime; } RELOCATABLE;
 struct sched_ext_entity { u32 flags, weight; u64 slice; } RELOCATABLE;
 struct task_struct {
     unsigned int __state, flags;
-    int pid, nr_cpus_allowed;
+    int pid, exit_code, nr_cpus_allowed;
     const struct cpumask *cpus_ptr;
     struct sched_entity se;
     struct sched_ext_entity scx;
@@ -50,7 +50,8 @@ struct sched_ext_ops {
 #define ENOMEM 12
 #define EBUSY 16
 #define TASK_UNINTERRUPTIBLE 2
-#define PF_SIGNALED 0x400
+#define PF_EXITING 4
+#define EXIT_SIGNAL_MASK 0x7f
 #define SCX_TASK_QUEUED 1
 #define SCX_OPS_ENQ_LAST 2
 #define SCX_OPS_ENQ_EXITING 4

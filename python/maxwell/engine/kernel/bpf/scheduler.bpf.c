@@ -68,7 +68,8 @@ static __attribute__((noinline)) u32 slot_of(struct task_struct *p, struct task 
         slot = SYSTEM;
     /* A killed task must be able to free its memory, so it runs as a system task and still pays.
      * One that exits by itself keeps bidding, or short processes would exceed their job's cores. */
-    task->killed_slot = p->flags & PF_SIGNALED ? slot : SYSTEM;
+    bool is_killed = p->flags & PF_EXITING && p->exit_code & EXIT_SIGNAL_MASK;
+    task->killed_slot = is_killed ? slot : SYSTEM;
     return task->killed_slot ? SYSTEM : slot;
 }
 
