@@ -23,10 +23,8 @@ _FILES_MAX: Final = 200
 """The node checks each one around every job."""
 _LOOKUPS_MAX: Final = 20_000
 """They take about 50 ms."""
-_SUFFIXES: Final = (
-    ".txt", ".md", ".prompt", ".j2", ".jinja", ".jinja2", ".tmpl", ".mustache", ".xml",
-    ".yaml", ".yml", ".toml", ".json", ".ini", ".cfg",
-)  # fmt: skip
+_TEXT_SUFFIXES: Final = (".txt", ".md", ".prompt", ".j2", ".jinja", ".jinja2", ".tmpl", ".mustache")
+_SUFFIXES: Final = (*_TEXT_SUFFIXES, ".xml", ".yaml", ".yml", ".toml", ".json", ".ini", ".cfg")
 _NO_INPUT: Final = re.compile(
     r"(?<![a-z])((log|cache|out|output|result|error|failure|state|checkpoint|secret|credential"
     r"|token|report|score|metric|prediction|trace|transcript)s?|failed|history|progress|te?mp"
@@ -79,7 +77,10 @@ def is_settings(path: str) -> bool:
 
 def is_public_prompt(path: str) -> bool:
     """Excludes settings such as `system_config.yaml`, whose digest may reveal a short secret."""
-    return is_prompt(path) and not is_settings(os.path.splitext(path)[0])
+    stem, suffix = os.path.splitext(path)
+    if suffix in _TEXT_SUFFIXES:
+        stem = os.path.basename(stem)  # `config/rubric.txt` holds no settings.
+    return is_prompt(path) and not is_settings(stem)
 
 
 def _may_be_input(directory: str, name: str) -> bool:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
+
+WITHHELD_DIGEST: Final = "withheld"
+"""Replaces the digest of prompts in a copy without the judge."""
 
 
 class CodeVersion(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -32,8 +35,14 @@ class CodeVersion(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
 
 def have_different_prompts(versions: Iterable[CodeVersion]) -> bool:
-    """A version without tracked prompts, as in a cluster, differs from none."""
-    return len({version.prompts_sha256 for version in versions} - {""}) > 1
+    """Prompts that are withheld, or not tracked, as in a cluster, differ from none."""
+    return len({version.prompts_sha256 for version in versions} - {"", WITHHELD_DIGEST}) > 1
+
+
+def have_same_prompts(versions: Iterable[CodeVersion]) -> bool:
+    """Returns whether their digests show that, or none has tracked prompts."""
+    digests = {version.prompts_sha256 for version in versions}
+    return len(digests) <= 1 and WITHHELD_DIGEST not in digests
 
 
 class BatchCode(msgspec.Struct, frozen=True, kw_only=True):

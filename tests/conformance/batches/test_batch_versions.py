@@ -510,6 +510,17 @@ def test_edit_of_a_rubric_stops_the_batch_and_judges_again(run, name):
     assert run.ran() == ["t1", "t2", "t3", "t4"]
 
 
+def test_resume_judges_again_after_an_edit_of_a_rubric_that_no_script_names(run):
+    Path("rubric.txt").write_text("42\n")
+    run.start("--judge", "grep -qxf rubric.txt", *AGENT)
+    Path("rubric.txt").write_text("41\n")
+
+    run.again("resume")
+
+    assert run.scores() == ["unsolved"] * 4
+    assert sorted(run.ran()) == ["t1", "t2", "t3", "t4"]
+
+
 @needs_sandbox
 def test_any_input_that_confined_jobs_cannot_write_has_been_edited(run):
     """The file's name says nothing, and it changes before any attempt has ended."""

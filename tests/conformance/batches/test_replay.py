@@ -4,6 +4,7 @@ import csv
 import hashlib
 import io
 import json
+import re
 import shlex
 import shutil
 import subprocess
@@ -118,11 +119,13 @@ def stranger(tmp_path, author, provider):
     return stranger
 
 
-def test_replay_with_another_rubric_has_another_judge(user):
-    judge = "--judge='grep -qwf rubric.txt'"
-    user.write({"rubric.txt": "one\n"})
+@pytest.mark.parametrize("rubric", ["rubric.txt", "config/rubric.txt"])
+def test_replay_with_another_rubric_has_another_judge(user, rubric):
+    judge = f"--judge='grep -qwf {rubric}'"
+    (user.project / "config").mkdir()
+    user.write({rubric: "one\n"})
     user.run("first", judge)
-    user.write({"rubric.txt": "two\n"})
+    user.write({rubric: "two\n"})
 
     done = user.run("second", f"{judge} --replay=first")
 
@@ -130,15 +133,17 @@ def test_replay_with_another_rubric_has_another_judge(user):
     assert "prompts (combined sha256 " in user.text("audit second")
 
 
-def test_copy_without_the_judge_has_no_digest_to_confirm_a_guess(user):
+@pytest.mark.parametrize(("read_by_agent", "count"), [("system_config.txt", 1), ("rubric.txt", 2)])
+def test_copy_without_the_judge_has_no_digest_to_confirm_a_guess(user, read_by_agent, count):
     user.write({"rubric.txt": "one\n", "system_config.txt": "password"})
-    user.run("first", "--judge='grep -qwf rubric.txt'", f"{COMMAND} system_config.txt")
+    user.run("first", "--judge='grep -qwf rubric.txt'", f"{COMMAND} {read_by_agent}")
 
     user.text("report --run=first --share=public")
     user.text("report --run=first --share=whole --with-judge")
 
-    assert "prompts_sha256" not in user.text("audit public --json")
-    assert user.text("audit whole --json").count("prompts_sha256") == 1
+    digest = re.compile(r'"prompts_sha256": ?"[0-9a-f]{64}"')
+    assert not digest.search(user.text("audit public --json"))
+    assert len(digest.findall(user.text("audit whole --json"))) == count
 
 
 def test_withheld_rubric_is_not_taken_for_the_same_one(user):
@@ -152,7 +157,21 @@ def test_withheld_rubric_is_not_taken_for_the_same_one(user):
     done = user.run("second", f"{judge} --confine --replay=public")
 
     assert "the judge's code cannot be compared" in done.err
-    assert "the judges may differ" in user.text("report --run=public --run=second")
+    user.text("report --run=second --share=other")
+    for run in ("second", "other"):
+        assert "the judges may differ" in user.text(f"report --run=public --run={run}")
+
+
+def test_source_that_had_two_prompts_has_another_agent(user):
+    command = f"{COMMAND} prompt.txt"
+    user.write({"prompt.txt": "Be brief.\n"})
+    user.run("first", f"{JUDGE} --tasks-max=2", command)
+    user.write({"prompt.txt": "Be exact.\n"})
+    user.cli("resume --run=first --allow-new-agent")
+
+    done = user.run("second", f"{JUDGE} --replay=first", command)
+
+    assert "the agent's code differs" in done.err
 
 
 def test_edited_post_processing_is_free_and_gets_the_new_score(user):

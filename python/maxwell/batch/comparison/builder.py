@@ -18,6 +18,7 @@ from maxwell.batch.publishing.sources import has_energy_meter
 from maxwell.batch.runs.exported_tasks import all_tasks
 from maxwell.batch.views.task_table import unused_title
 from maxwell.config.variants import combinations, rows_per_task, varied_names
+from maxwell.records.code_versions import have_same_prompts
 from maxwell.records.comparison import Changes
 from maxwell.records.energy_kind import rests_on_default
 from maxwell.records.judging import NO_JUDGE_COST
@@ -211,5 +212,5 @@ def _may_have_different_judges(runs: Sequence[ComparedRun]) -> bool:
         settings.add((judge, str(grade)))
     codes = [run.progress.code for run in runs]
     judges = [code.judges[-1] for code in codes if code and code.judges]
-    digests = {(version.sha256, version.prompts_sha256) for version in judges}
-    return len(settings) > 1 or len(digests) > 1
+    digests = {version.sha256 for version in judges}
+    return len(settings) > 1 or len(digests) > 1 or not have_same_prompts(judges)

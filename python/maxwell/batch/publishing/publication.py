@@ -39,6 +39,7 @@ from maxwell.gateway.shared.server_identity import public_identity
 from maxwell.records.api.models import Process
 from maxwell.records.api.output_text import mark
 from maxwell.records.api.task_outputs import was_judged
+from maxwell.records.code_versions import WITHHELD_DIGEST
 from maxwell.records.history import History
 from maxwell.records.model_bill import RequestChange
 from maxwell.records.private_terms import text_bytes
@@ -234,10 +235,20 @@ class Publication:
         return replace(status, batch=progress)
 
     def _code(self, code: BatchCode) -> BatchCode:
-        """Drops the digests that would confirm a guess at a withheld judge's rubric."""
-        if not self.withheld.has_judge:
+        """Drops the digests that would confirm a guess at a withheld judge's rubric.
+
+        The agent's may cover the rubric too, if both use a module that names it.
+        """
+        if not (self.withheld.has_judge and any(one.prompts_sha256 for one in code.judges)):
             return code
-        return replace(code, judges=tuple(replace(one, prompts_sha256="") for one in code.judges))
+        agents, judges = (
+            tuple(
+                replace(one, prompts_sha256=one.prompts_sha256 and WITHHELD_DIGEST)
+                for one in versions
+            )
+            for versions in (code.agents, code.judges)
+        )
+        return replace(code, agents=agents, judges=judges)
 
     def _history(self, history: bytes) -> bytes:
         """Drops the digests of lists that would confirm a guess at a part that is left out.
