@@ -30,10 +30,11 @@ from support.guests import REPOSITORY
 KERNELS = {"4k": "linux-image-arm64", "16k": "linux-image-arm64-16k"}
 PACKAGES = (
     *("bash", "bubblewrap", "busybox-static", "coreutils", "dash", "grep", "libstdc++6"),
-    *("tar", "util-linux"),
+    *("sed", "tar", "util-linux"),
 )
 REQUIREMENTS = [REPOSITORY / f"requirements/{name}.txt" for name in ("run", "extras", "dev")]
-_PINS = hashlib.sha256(b"".join(map(Path.read_bytes, REQUIREMENTS))).hexdigest()[:12]
+_CONTENTS = " ".join([*PACKAGES, *map(Path.read_text, REQUIREMENTS)])
+_PINS = hashlib.sha256(_CONTENTS.encode()).hexdigest()[:12]
 SYSTEM = REPOSITORY / f".cache/arm64/{PYTHON_VERSION}-{_PINS}"
 ENVIRONMENT = "/opt/env"
 """The guest's virtual environment, which has every package except Maxwell."""
