@@ -178,7 +178,7 @@ def test_node_is_killed_during_a_move(tmp_path: Path, stage: str, victim: str) -
     # A restartable job's image is copied to a peer at submission, before any move.
     restart = "never" if stage in ("fetching the image", "handing over") else "lost"
     inside = {"b": without_images(tmp_path / "b-vm")} if stage == "fetching the image" else {}
-    with cluster(tmp_path, "a", "b", "c", inside=inside) as members:
+    with ThreadPoolExecutor(1) as pool, cluster(tmp_path, "a", "b", "c", inside=inside) as members:
         a, b, c = members
         counter = Counter(members, tmp_path, restart)
         set_drained(c)
@@ -202,7 +202,10 @@ def test_node_is_killed_during_a_move(tmp_path: Path, stage: str, victim: str) -
             counter.await_progress(*survivors)
         killed.start()
         killed.await_joined("draining" if killed is a else "up")
+        await_true("a sees the node", lambda: a.nodes()[killed.name].state in ("up", "draining"))
         before = [counter.steps_on(member) for member in members]
+        # `info` also shows a lost attempt that a checkpoint is about to continue.
+        ending = pool.submit(counter.via(a).wait)
 
         def has_settled() -> bool:
             with suppress(MaxwellError):
@@ -210,13 +213,13 @@ def test_node_is_killed_during_a_move(tmp_path: Path, stage: str, victim: str) -
                 has_advanced = before != [counter.steps_on(member) for member in members]
                 is_leaving = status.node == "a" and a.nodes()["a"].state == "draining"
                 is_running = status.vm_state == "running" and has_advanced and not is_leaving
-                return is_running or status.outcome == "lost"
+                return is_running or ending.done()
             return False
 
         await_true("the job runs or is lost", has_settled)
         why = counter.via(a).why()
-        if counter.via(a).info().outcome == "lost":
-            assert (restart, counter.runs) == ("never", 1)
+        if ending.done():
+            assert (ending.result().outcome, restart, counter.runs) == ("lost", "never", 1)
             counter.check_cleanup()
         else:
             counter.finish()

@@ -56,7 +56,13 @@ class JobFunding:
         if row.node == row.home == holder:
             return await self._credit_local(row.name, credits)
         account = self._member.reconciler.account_of(row)
-        top_up = TopUp(await self._member.billing.shares.reserve(account, credits), credits)
+        try:
+            top_up = TopUp(await self._member.billing.shares.reserve(account, credits), credits)
+        except MaxwellError:
+            if self._member.ledger.holds(row.home):
+                raise
+            await self._await_accounts(row)
+            return await self.fund(row, credits)
 
         async def is_unused() -> bool:
             return self._has_attempt_ended(row)
@@ -137,6 +143,17 @@ class JobFunding:
         ):
             raise NodeError(f"job {name!r} is not running on this node", code="MX2002")
         return await self._credit_local(name, top_up.credits)
+
+    async def _await_accounts(self, row: JobRow) -> None:
+        """Waits while a job's account moves between nodes, which precedes the change of holder."""
+        member = self._member
+
+        def has_moved() -> bool:
+            is_holder = member.reconciler.holder_of(row.home) == member.name
+            return not is_holder or member.ledger.holds(row.home)
+
+        if not await member.rows.wait_until(has_moved, timeout_s=CONFIRM_TIMEOUT_S):
+            raise cluster_timeout_error(f"{row.name!r} was not funded")
 
     async def _credit_local(self, name: str, credits: int) -> api.Process:
         return (
