@@ -210,14 +210,14 @@ def test_replies_as_json_escape_terminal_controls(result, directory, tmp_path):
 
 
 def test_example_agent_retries_when_the_prover_is_busy(directory, monkeypatch):
-    capacity, reject = inference_jobs.PENDING_MAX, inference_jobs.InferenceSubsystem._reject
+    capacity, submit = inference_jobs.PENDING_MAX, inference_jobs.InferenceSubsystem._submit_job
 
     def reject_and_free_capacity(*arguments):
-        reject(*arguments)
+        submit(*arguments)
         monkeypatch.setattr(inference_jobs, "PENDING_MAX", capacity)
 
     monkeypatch.setattr(inference_jobs, "PENDING_MAX", 0)
-    monkeypatch.setattr(inference_jobs.InferenceSubsystem, "_reject", reject_and_free_capacity)
+    monkeypatch.setattr(inference_jobs.InferenceSubsystem, "_submit_job", reject_and_free_capacity)
     reward = reply_reward(tier="T2", audit_probability=1)
     result = run_replies(directory, [agent("honest", AGENTS / "honest.py", 1)], [reward])
     assert result["honest"].replies == ReplyRecord(proved=1)

@@ -12,6 +12,7 @@ import pytest
 from huggingface_hub import constants
 from huggingface_hub.utils import _http
 
+from support.program import HANG_S
 from support.tiny_transformers import write_checkpoint
 
 SOURCE = "hf:owner/name"
@@ -66,6 +67,7 @@ def hub(server, tmp_path, monkeypatch):
         "HUGGINGFACE_CO_URL_TEMPLATE": endpoint + "/{repo_id}/resolve/{revision}/{filename}",
         "HF_HUB_CACHE": str(tmp_path / "cache"),
         "HF_HUB_OFFLINE": False,
+        "HF_HUB_ETAG_TIMEOUT": HANG_S,
         "HF_HUB_DISABLE_IMPLICIT_TOKEN": True,
     }.items():
         monkeypatch.setattr(constants, name, value)
