@@ -36,8 +36,10 @@ _PROMPT_TOPIC: Final = re.compile(
     r"(^|/)(prompts/[^/]+|(answer|solution|summary|report|score|output)[_-]prompt\.\w+)$"
 )
 """In these names, such a word says what a prompt asks for."""
+_PROMPT_WORDS: Final = "prompt|instruction|rubric|criteria|guideline"
+"""Unlike `system` and `template`, these do not also describe settings."""
 _PROMPT: Final = re.compile(
-    r"(prompt|instruction|(?<![a-z])system|template|rubric|criteria|guideline)[^/]*$"
+    rf"({_PROMPT_WORDS}|(?<![a-z])system|template)[^/]*$"
     r"|/(prompts|templates|rubrics)/[^/]+$|\.(j2|jinja2?|tmpl|mustache)$",
     re.IGNORECASE,
 )
@@ -78,8 +80,9 @@ def is_settings(path: str) -> bool:
 def is_public_prompt(path: str) -> bool:
     """Excludes settings such as `system_config.yaml`, whose digest may reveal a short secret."""
     stem, suffix = os.path.splitext(path)
-    if suffix in _TEXT_SUFFIXES:
-        stem = os.path.basename(stem)  # `config/rubric.txt` holds no settings.
+    name = os.path.basename(stem)
+    if suffix in _TEXT_SUFFIXES and re.search(_PROMPT_WORDS, name, re.IGNORECASE):
+        stem = name  # `config/rubric.txt` holds no settings, but `config/system.txt` may.
     return is_prompt(path) and not is_settings(stem)
 
 

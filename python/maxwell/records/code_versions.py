@@ -34,15 +34,13 @@ class CodeVersion(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """Whether it appeared while attempts were running, which may have used either version."""
 
 
-def have_different_prompts(versions: Iterable[CodeVersion]) -> bool:
-    """Prompts that are withheld, or not tracked, as in a cluster, differ from none."""
-    return len({version.prompts_sha256 for version in versions} - {"", WITHHELD_DIGEST}) > 1
-
-
-def have_same_prompts(versions: Iterable[CodeVersion]) -> bool:
-    """Returns whether their digests show that, or none has tracked prompts."""
-    digests = {version.prompts_sha256 for version in versions}
-    return len(digests) <= 1 and WITHHELD_DIGEST not in digests
+def have_same_prompts(before: Iterable[CodeVersion], now: Iterable[CodeVersion]) -> bool | None:
+    """Returns None if prompts are withheld, or tracked on only one side. A cluster tracks none."""
+    old, new = ({version.prompts_sha256 for version in versions} for versions in (before, now))
+    if WITHHELD_DIGEST in old | new:
+        return None
+    old, new = old - {""}, new - {""}
+    return old == new if bool(old) == bool(new) else None
 
 
 class BatchCode(msgspec.Struct, frozen=True, kw_only=True):

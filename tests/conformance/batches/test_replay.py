@@ -133,9 +133,13 @@ def test_replay_with_another_rubric_has_another_judge(user, rubric):
     assert "prompts (combined sha256 " in user.text("audit second")
 
 
-@pytest.mark.parametrize(("read_by_agent", "count"), [("system_config.txt", 1), ("rubric.txt", 2)])
+@pytest.mark.parametrize(
+    ("read_by_agent", "count"),
+    [("system_config.txt", 1), ("config/system.txt", 1), ("rubric.txt", 2)],
+)
 def test_copy_without_the_judge_has_no_digest_to_confirm_a_guess(user, read_by_agent, count):
-    user.write({"rubric.txt": "one\n", "system_config.txt": "password"})
+    (user.project / "config").mkdir()
+    user.write({read_by_agent: "password"} | {"rubric.txt": "one\n"})
     user.run("first", "--judge='grep -qwf rubric.txt'", f"{COMMAND} {read_by_agent}")
 
     user.text("report --run=first --share=public")
@@ -162,16 +166,21 @@ def test_withheld_rubric_is_not_taken_for_the_same_one(user):
         assert "the judges may differ" in user.text(f"report --run=public --run={run}")
 
 
-def test_source_that_had_two_prompts_has_another_agent(user):
+def test_replay_compares_every_prompt_of_its_source(user):
     command = f"{COMMAND} prompt.txt"
-    user.write({"prompt.txt": "Be brief.\n"})
-    user.run("first", f"{JUDGE} --tasks-max=2", command)
-    user.write({"prompt.txt": "Be exact.\n"})
-    user.cli("resume --run=first --allow-new-agent")
 
-    done = user.run("second", f"{JUDGE} --replay=first", command)
+    def run_with_two_prompts(out, flags=""):
+        user.write({"prompt.txt": "Be brief.\n"})
+        user.run(out, f"{JUDGE} --tasks-max=2 {flags}", command)
+        user.write({"prompt.txt": "Be exact.\n"})
+        return user.cli(f"resume --run={out} --allow-new-agent")
 
-    assert "the agent's code differs" in done.err
+    run_with_two_prompts("first")
+    with_last = user.run("second", f"{JUDGE} --replay=first", command)
+    with_both = run_with_two_prompts("third", "--replay=first")
+
+    assert "the agent's code differs" in with_last.err
+    assert "the agent's code matches" in with_both.err
 
 
 def test_edited_post_processing_is_free_and_gets_the_new_score(user):

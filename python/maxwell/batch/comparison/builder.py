@@ -213,4 +213,5 @@ def _may_have_different_judges(runs: Sequence[ComparedRun]) -> bool:
     codes = [run.progress.code for run in runs]
     judges = [code.judges[-1] for code in codes if code and code.judges]
     digests = {version.sha256 for version in judges}
-    return len(settings) > 1 or len(digests) > 1 or not have_same_prompts(judges)
+    has_one_rubric = all(have_same_prompts(judges[:1], [judge]) for judge in judges)
+    return len(settings) > 1 or len(digests) > 1 or not has_one_rubric

@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.batch.named_inputs import is_public_prompt
-from maxwell.records.code_versions import BatchCode, CodeVersion, have_different_prompts
+from maxwell.records.code_versions import BatchCode, CodeVersion, have_same_prompts
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
@@ -184,7 +184,7 @@ def is_env_file(path: str) -> bool:
 def _is_same(last: CodeVersion, new: CodeVersion) -> bool:
     """Changed settings make a version new, unless an unplanned `last` has already listed them."""
     known = last.changed_env if last.is_unplanned else ()
-    has_same_files = last.sha256 == new.sha256 and not have_different_prompts((last, new))
+    has_same_files = last.sha256 == new.sha256 and have_same_prompts([last], [new]) is not False
     return has_same_files and new.changed_env in ((), known)
 
 

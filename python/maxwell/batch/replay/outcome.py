@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.batch.replay.baseline import first_verdict, read_baseline
 from maxwell.batch.views.scores import names_text
 from maxwell.config.tasks import TaskTemplate
-from maxwell.records.code_versions import have_different_prompts, have_same_prompts
+from maxwell.records.code_versions import have_same_prompts
 from maxwell.records.list_digest import describe_tasks
 
 if TYPE_CHECKING:
@@ -90,13 +90,13 @@ def replay_outcome(run: SavedRun) -> ReplayOutcome | None:
 
 def _is_same(before: Sequence[CodeVersion], now: Sequence[CodeVersion]) -> bool | None:
     """The digest of a function also covers its paths and its process, so it can only confirm."""
-    both = (*before, *now)
-    if have_different_prompts(both):
+    has_same_prompts = have_same_prompts(before, now)
+    if has_same_prompts is False:
         return False
     old, new = ({version.sha256 for version in versions} - {""} for versions in (before, now))
     if old and old == new:
-        return True if have_same_prompts(both) else None
-    return False if any(version.file_count for version in both) else None
+        return has_same_prompts
+    return False if any(version.file_count for version in (*before, *now)) else None
 
 
 def _name_of(task: Task, progress: BatchProgress) -> str:
