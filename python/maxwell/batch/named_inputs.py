@@ -10,6 +10,7 @@ import os
 import re
 from contextlib import suppress
 from itertools import islice, product
+from pathlib import PurePath
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -23,8 +24,10 @@ _FILES_MAX: Final = 200
 """The node checks each one around every job."""
 _LOOKUPS_MAX: Final = 20_000
 """They take about 50 ms."""
-_TEXT_SUFFIXES: Final = (".txt", ".md", ".prompt", ".j2", ".jinja", ".jinja2", ".tmpl", ".mustache")
-_SUFFIXES: Final = (*_TEXT_SUFFIXES, ".xml", ".yaml", ".yml", ".toml", ".json", ".ini", ".cfg")
+_SUFFIXES: Final = (
+    *(".txt", ".md", ".prompt", ".j2", ".jinja", ".jinja2", ".tmpl", ".mustache"),
+    *(".xml", ".yaml", ".yml", ".toml", ".json", ".ini", ".cfg"),
+)
 _NO_INPUT: Final = re.compile(
     r"(?<![a-z])((log|cache|out|output|result|error|failure|state|checkpoint|secret|credential"
     r"|token|report|score|metric|prediction|trace|transcript)s?|failed|history|progress|te?mp"
@@ -36,13 +39,14 @@ _PROMPT_TOPIC: Final = re.compile(
     r"(^|/)(prompts/[^/]+|(answer|solution|summary|report|score|output)[_-]prompt\.\w+)$"
 )
 """In these names, such a word says what a prompt asks for."""
-_PROMPT_WORDS: Final = "prompt|instruction|rubric|criteria|guideline"
-"""Unlike `system` and `template`, these do not also describe settings."""
-_PROMPT: Final = re.compile(
-    rf"({_PROMPT_WORDS}|(?<![a-z])system|template)[^/]*$"
-    r"|/(prompts|templates|rubrics)/[^/]+$|\.(j2|jinja2?|tmpl|mustache)$",
+_CERTAIN_PROMPT: Final = re.compile(
+    r"(prompt|instruction|rubric|criteria|guideline)[^/]*$|/(prompts|rubrics)/[^/]+$", re.IGNORECASE
+)
+_LIKELY_PROMPT: Final = re.compile(
+    r"((?<![a-z])system|template)[^/]*$|/templates/[^/]+$|\.(j2|jinja2?|tmpl|mustache)$",
     re.IGNORECASE,
 )
+"""Settings have such names too."""
 _SETTINGS: Final = re.compile(
     r"(config|settings|params|parameters)[^/]*$|/(configs?|settings)/[^/]+$"
     r"|\.(ya?ml|toml|ini|cfg)$",
@@ -69,7 +73,7 @@ def named_inputs(paths: NamedPaths, homes: Collection[Path]) -> list[str]:
 
 def is_prompt(path: str) -> bool:
     """Returns whether an input's name says that it is a prompt or a rubric."""
-    return _PROMPT.search(path) is not None
+    return bool(_CERTAIN_PROMPT.search(path) or _LIKELY_PROMPT.search(path))
 
 
 def is_settings(path: str) -> bool:
@@ -79,11 +83,9 @@ def is_settings(path: str) -> bool:
 
 def is_public_prompt(path: str) -> bool:
     """Excludes settings such as `system_config.yaml`, whose digest may reveal a short secret."""
-    stem, suffix = os.path.splitext(path)
-    name = os.path.basename(stem)
-    if suffix in _TEXT_SUFFIXES and re.search(_PROMPT_WORDS, name, re.IGNORECASE):
-        stem = name  # `config/rubric.txt` holds no settings, but `config/system.txt` may.
-    return is_prompt(path) and not is_settings(stem)
+    if _CERTAIN_PROMPT.search(path):  # `config/rubric.yaml` holds no settings.
+        return not is_settings(PurePath(path).stem)
+    return is_prompt(path) and not is_settings(path)
 
 
 def _may_be_input(directory: str, name: str) -> bool:

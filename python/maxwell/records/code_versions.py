@@ -22,6 +22,8 @@ class CodeVersion(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     files: dict[str, str] = {}
     """The SHA-256 of the first 20 files, by their paths from the directory that has them all."""
     file_count: int = 0
+    input_count: int = 0
+    """The number of prompts and other data files that were tracked."""
     prompts_sha256: str = ""
     """That of the sorted digests of its prompts and rubrics. Empty if none were tracked."""
     git_commit: str = ""

@@ -510,10 +510,11 @@ def test_edit_of_a_rubric_stops_the_batch_and_judges_again(run, name):
     assert run.ran() == ["t1", "t2", "t3", "t4"]
 
 
-def test_resume_judges_again_after_an_edit_of_a_rubric_that_no_script_names(run):
-    Path("rubric.txt").write_text("42\n")
-    run.start("--judge", "grep -qxf rubric.txt", *AGENT)
-    Path("rubric.txt").write_text("41\n")
+@pytest.mark.parametrize("name", ["rubric.txt", "expected.txt"])
+def test_resume_judges_again_after_an_edit_of_a_file_that_no_script_names(run, name):
+    Path(name).write_text("42\n")
+    run.start("--judge", f"grep -qxf {name}", *AGENT)
+    Path(name).write_text("41\n")
 
     run.again("resume")
 

@@ -109,3 +109,18 @@ def test_edited_prompt_makes_another_agent(project):
     assert (refused.returncode, "first verdict (prompt.txt)" in refused.stderr) == (2, True)
     (sources,) = project.path.glob("out/node/functions/*/sources.json")
     assert "not-pickled" not in sources.read_text()
+
+
+def test_resume_judges_again_after_an_edit_of_a_rubric(project):
+    project.write("rubric.txt", "a")
+    project.rows("""
+        def judge(row, output):
+            with open("rubric.txt") as rubric:
+                return output == rubric.read()
+        run = maxwell.run_batch(lambda row: row["task"], list("ab"), judge=judge, out="out")
+    """)
+    resume = 'run = maxwell.open_run("out").resume()'
+    assert column(project.rows(resume), "score") == ["solved", "unsolved"]
+    project.write("rubric.txt", "b")
+
+    assert column(project.rows(resume), "score") == ["unsolved", "solved"]

@@ -119,7 +119,7 @@ def stranger(tmp_path, author, provider):
     return stranger
 
 
-@pytest.mark.parametrize("rubric", ["rubric.txt", "config/rubric.txt"])
+@pytest.mark.parametrize("rubric", ["rubric.txt", "config/rubric.txt", "config/rubric.yaml"])
 def test_replay_with_another_rubric_has_another_judge(user, rubric):
     judge = f"--judge='grep -qwf {rubric}'"
     (user.project / "config").mkdir()
@@ -135,7 +135,7 @@ def test_replay_with_another_rubric_has_another_judge(user, rubric):
 
 @pytest.mark.parametrize(
     ("read_by_agent", "count"),
-    [("system_config.txt", 1), ("config/system.txt", 1), ("rubric.txt", 2)],
+    [("system_config.txt", 1), ("config/system.txt", 1), ("system.ini", 1), ("rubric.txt", 2)],
 )
 def test_copy_without_the_judge_has_no_digest_to_confirm_a_guess(user, read_by_agent, count):
     (user.project / "config").mkdir()

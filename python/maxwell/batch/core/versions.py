@@ -75,6 +75,7 @@ class Code(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         prompts = "".join(sorted(sha for one, sha in self.inputs.items() if is_public_prompt(one)))
         version = CodeVersion(
             sha256=self.function_sha256,
+            input_count=len(self.inputs),
             prompts_sha256=prompts and hashlib.sha256(prompts.encode()).hexdigest(),
             git_commit=self.git_commit,
         )

@@ -94,5 +94,7 @@ def _has_same_judge(run: SavedRun) -> bool:
         fleet = parse_fleet(tables, Path(work.folder), source=Source("run"), use="submission")
     except MaxwellError, TypeError, msgspec.MsgspecError:
         return False
+    if record.code and record.code.judge and record.code.judge.function_sha256:
+        return False  # The names of its files are in the function, which only a node unpacks.
     found = found_code(fleet.processes[0], record.tasks, is_watched=True)
     return not CodeChange(record.code, found).has_new_judge

@@ -298,9 +298,9 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
 
     @property
     def has_judge_files(self) -> bool:
-        """Whether its judge has code or a rubric whose edit would give a `resume` work."""
+        """Whether its judge has code or data whose edit would give a `resume` work."""
         judges = self.code.judges if self.code else ()
-        return any(judge.files or judge.prompts_sha256 for judge in judges[-1:])
+        return any(judge.files or judge.input_count for judge in judges[-1:])
 
     @property
     def grade_floor(self) -> float | None:
