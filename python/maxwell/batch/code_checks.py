@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -40,8 +41,9 @@ class CodeChange:
             agent = found.agent.without(tracked.work)  # Files that the jobs write are not code.
             self._agent = agent if tracked.changed_env else _if_changed(agent, tracked.agent)
             if found.judge is not None:
-                self._judge = _if_changed(found.judge.without(tracked.work), tracked.judge)
-            self._lost_judge = _lost_script(self._judge, tracked.judge)
+                judge = found.judge.without(tracked.work)
+                self._judge = _if_changed(judge, tracked.judge)
+                self._lost_judge = _lost_file(judge, tracked.judge)
         self.has_new_agent: Final = self._agent is not None
         self.has_new_judge: Final = self._judge is not None and not self._lost_judge
 
@@ -104,8 +106,12 @@ def _if_changed(found: Code, earlier: Code | None) -> Code | None:
     return found if earlier is None or found.differs_from(earlier) else None
 
 
-def _lost_script(found: Code | None, earlier: Code | None) -> str:
-    """Returns the script of an unchanged judge if it is gone, which must not count as an edit."""
-    if found is None or earlier is None or found.command_sha256 != earlier.command_sha256:
+def _lost_file(found: Code, earlier: Code | None) -> str:
+    """Returns a missing script or input of an unchanged judge, which must not count as an edit."""
+    if earlier is None or found.command_sha256 != earlier.command_sha256:
         return ""
-    return "" if found.files else next(iter(earlier.files), "")
+    if found.files != earlier.files:
+        return "" if found.files else next(iter(earlier.files))
+    names = {*map(os.path.basename, found.inputs)}  # An input may have moved to another home.
+    lost = (path for path in earlier.inputs if os.path.basename(path) not in names)
+    return next((path for path in lost if not os.path.exists(path)), "")

@@ -522,6 +522,22 @@ def test_resume_judges_again_after_an_edit_of_a_file_that_no_script_names(run, n
     assert sorted(run.ran()) == ["t1", "t2", "t3", "t4"]
 
 
+@pytest.mark.parametrize("judge", ["grep -qxf expected.txt", "sh judge.sh"])
+def test_nothing_runs_while_a_file_of_the_judge_is_missing(run, judge):
+    Path("judge.sh").write_text("grep -qxf expected.txt\n")
+    Path("expected.txt").write_text("42\n")
+    run.start("--tasks-max=1", "--judge", judge, *AGENT)
+    Path("expected.txt").rename("moved.txt")
+
+    refused = run.again("resume")
+
+    assert (refused.code, "expected.txt no longer exists" in refused.err) == (2, True)
+    assert len(run.ran()) == 1
+    Path("moved.txt").rename("expected.txt")
+    run.again("resume")
+    assert run.scores() == ["solved"] * 4
+
+
 @needs_sandbox
 def test_any_input_that_confined_jobs_cannot_write_has_been_edited(run):
     """The file's name says nothing, and it changes before any attempt has ended."""
