@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.batch.code_digests import file_digest
 from maxwell.batch.core.versions import TrackedCode, describe_files, has_answer, has_verdict
 from maxwell.config.variants import variant_numbers, variant_of
 from maxwell.errors import ConfigError
@@ -37,15 +37,19 @@ class CodeChange:
         self._agent: Code | None = None  # This and `_judge` are set only if they have changed.
         self._judge: Code | None = None
         self._lost_judge = ""
+        has_lost_script = False
         if tracked is not None and found is not None:
             agent = found.agent.without(tracked.work)  # Files that the jobs write are not code.
+            agent = _with_lost_inputs(agent, tracked.agent)
             self._agent = agent if tracked.changed_env else _if_changed(agent, tracked.agent)
             if found.judge is not None:
                 judge = found.judge.without(tracked.work)
-                self._judge = _if_changed(judge, tracked.judge)
+                if _if_changed(judge, tracked.judge):
+                    self._judge = _with_lost_inputs(judge, tracked.judge)
                 self._lost_judge = _lost_file(judge, tracked.judge)
+                has_lost_script = bool(tracked.judge and self._lost_judge in tracked.judge.files)
         self.has_new_agent: Final = self._agent is not None
-        self.has_new_judge: Final = self._judge is not None and not self._lost_judge
+        self.has_new_judge: Final = self._judge is not None and not has_lost_script
 
     def adopted(
         self,
@@ -112,6 +116,15 @@ def _lost_file(found: Code, earlier: Code | None) -> str:
         return ""
     if found.files != earlier.files:
         return "" if found.files else next(iter(earlier.files))
-    names = {*map(os.path.basename, found.inputs)}  # An input may have moved to another home.
-    lost = (path for path in earlier.inputs if os.path.basename(path) not in names)
-    return next((path for path in lost if not os.path.exists(path)), "")
+    return next((path for path in _lost_inputs(found, earlier) if earlier.inputs[path]), "")
+
+
+def _with_lost_inputs(found: Code, earlier: Code | None) -> Code:
+    """Keeps missing inputs listed, so that both their loss and their return are changes."""
+    lost = dict.fromkeys(_lost_inputs(found, earlier), "") if earlier else {}
+    return replace(found, inputs=found.inputs | lost)
+
+
+def _lost_inputs(found: Code, earlier: Code) -> list[str]:
+    paths = earlier.with_new_inputs(found).inputs
+    return [path for path in paths if path not in found.inputs and not file_digest(path)]

@@ -23,6 +23,7 @@ needs_sandbox = pytest.mark.skipif(not shutil.which("bwrap"), reason="needs bubb
 
 AGENT = ("--", sys.executable, "-B", "agent.py", "{id}")
 JUDGE = ("--judge", "sh judge.sh")
+OPTIONAL_PROMPT = "import os\nANSWER = os.path.exists('prompt.txt') and open('prompt.txt').read()\n"
 
 
 class Project:
@@ -536,6 +537,93 @@ def test_nothing_runs_while_a_file_of_the_judge_is_missing(run, judge):
     Path("moved.txt").rename("expected.txt")
     run.again("resume")
     assert run.scores() == ["solved"] * 4
+
+
+@pytest.mark.parametrize(
+    ("name", "solved"), [("rubric.md", 0), ("rubric.md", 1), ("expected.txt", 1)]
+)
+def test_file_of_the_judge_that_goes_missing_stops_the_batch(run, name, solved):
+    Path("judge.sh").write_text(f"grep -qxf {name}\n")
+    Path(name).write_text("42\n")
+    Path(f"on-t{solved + 1}").write_text(f"mv {name} moved")
+
+    done = run.start("--parallel=1", *JUDGE, *AGENT)
+
+    assert f"the judge was edited during the batch ({name})" in done.err
+    assert run.scores() == ["solved"] * solved + ["unscored"] * (4 - solved)
+    Path("moved").rename(name)
+    run.again("resume")
+    assert run.scores() == ["solved"] * 4
+    assert run.ran() == ["t1", "t2", "t3", "t4"]
+
+
+def test_return_of_a_file_that_an_edited_judge_lacked_judges_again(run):
+    Path("judge.sh").write_text("grep -qxf expected.txt\n")
+    Path("expected.txt").write_text("42\n")
+    run.start(*JUDGE, *AGENT)
+    Path("expected.txt").rename("moved")
+    Path("judge.sh").write_text("grep -qxf expected.txt || exit 1\n")
+    run.again("resume")
+    assert run.scores() == ["unsolved"] * 4
+    Path("moved").rename("expected.txt")
+
+    run.again("resume")
+
+    assert run.scores() == ["solved"] * 4
+
+
+def test_missing_file_is_hidden_by_no_namesake_and_hides_no_edit(run):
+    write_tree(Path(), {"a/rubric.md": "42\n", "b/rubric.md": "42\n"})
+    run.start("--judge", "grep -qx -f a/rubric.md -f b/rubric.md", *AGENT)
+    Path("a/rubric.md").write_text("41\n")
+    Path("b/rubric.md").unlink()
+
+    refused = run.again("resume")
+
+    assert (refused.code, "b/rubric.md no longer exists" in refused.err) == (2, True)
+
+
+def test_prompt_that_replaces_a_deleted_one_is_signed(run):
+    Path("answers.py").write_text(OPTIONAL_PROMPT)
+    Path("prompt.txt").write_text("42")
+    Path("on-t2").write_text("rm prompt.txt on-t2")
+    run.start("--parallel=1", *JUDGE, *AGENT)
+    Path("prompt.txt").write_text("8")
+
+    run.again("resume", "--allow-new-agent")
+
+    code = json.loads(output_of("audit", "out", "--json"))["score"]["code"]
+    assert len({one.get("prompts_sha256") for one in code["agents"]}) == 3
+
+
+def test_prompt_that_goes_missing_stops_the_batch(run):
+    Path("answers.py").write_text(OPTIONAL_PROMPT)
+    Path("prompt.txt").write_text("42")
+    Path("on-t2").write_text("mv prompt.txt moved")
+
+    done = run.start("--parallel=1", *JUDGE, *AGENT)
+
+    assert "the agent was edited during the batch (prompt.txt)" in done.err
+    assert run.again("resume").code == 2
+    Path("moved").rename("prompt.txt")
+    run.again("resume")
+    assert run.scores() == ["solved"] * 4
+
+
+def test_missing_prompt_makes_another_agent_and_so_does_its_return(run):
+    Path("answers.py").write_text(OPTIONAL_PROMPT)
+    Path("prompt.txt").write_text("42")
+    run.start("--tasks-max=1", *JUDGE, *AGENT)
+    Path("prompt.txt").rename("moved")
+
+    refused = run.again("resume")
+
+    assert (refused.code, "first verdict (prompt.txt)" in refused.err) == (2, True)
+    assert "2 versions" in run.again("resume", "--allow-new-agent", "--tasks-max=2").err
+    run.again("resume", "--tasks-max=3")
+    assert run.scores()[:3] == ["solved", "unsolved", "unsolved"]
+    Path("moved").rename("prompt.txt")
+    assert "first verdict (prompt.txt)" in run.again("resume").err
 
 
 @needs_sandbox

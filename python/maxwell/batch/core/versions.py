@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.batch.named_inputs import is_public_prompt
-from maxwell.records.code_versions import BatchCode, CodeVersion, have_same_prompts
+from maxwell.records.code_versions import BatchCode, CodeVersion
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
@@ -40,7 +40,7 @@ class Code(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         command_sha256: identifies its command line.
         function_sha256: that of the function that it runs, if any.
         inputs: its prompts and other data; see `named_inputs`. Only the prompts count in the
-            `version`, which is published.
+            `version`, which is published. One that has gone missing has an empty digest.
     """
 
     command_sha256: str = ""
@@ -60,10 +60,15 @@ class Code(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return replace(self, files=files, inputs=inputs)
 
     def with_new_inputs(self, found: Code | None) -> Code:
-        return self if found is None else replace(self, inputs=found.inputs | self.inputs)
+        """Adds the inputs that have appeared. One that has moved replaces its former path."""
+        if found is None:
+            return self
+        names = {PurePath(path).name for path in found.inputs.keys() - self.inputs.keys()}
+        moved = [k for k in self.inputs if k not in found.inputs and PurePath(k).name in names]
+        return replace(self, inputs=found.inputs | self.without(moved).inputs)
 
     def changed_files(self, earlier: Code) -> list[str]:
-        """An input that has come or gone does not count, because outputs do that."""
+        """An input that only one of the two lists does not count, as it may be an output."""
         paths = {**self.files, **earlier.files}
         changed = [path for path in paths if self.files.get(path) != earlier.files.get(path)]
         return changed + [k for k, sha in self.inputs.items() if earlier.inputs.get(k, sha) != sha]
@@ -185,7 +190,7 @@ def is_env_file(path: str) -> bool:
 def _is_same(last: CodeVersion, new: CodeVersion) -> bool:
     """Changed settings make a version new, unless an unplanned `last` has already listed them."""
     known = last.changed_env if last.is_unplanned else ()
-    has_same_files = last.sha256 == new.sha256 and have_same_prompts([last], [new]) is not False
+    has_same_files = (last.sha256, last.prompts_sha256) == (new.sha256, new.prompts_sha256)
     return has_same_files and new.changed_env in ((), known)
 
 

@@ -5,8 +5,8 @@ jobs that share a directory may write files that look like code. Such a file is 
 *work*, and is no longer watched.
 
 Nothing shows who has written an input. So any that changes during a run is work too, unless the
-jobs cannot write it, or it is a prompt, a rubric or a settings file that has outlasted an attempt
-and that no task names.
+jobs cannot write it, or it has outlasted an attempt, no task names it, and it is a prompt, a
+rubric, a settings file or gone.
 """
 
 from __future__ import annotations
@@ -169,14 +169,16 @@ class CodeWatch:
         # Settings can also be a task's answer, which an attempt that has crashed did not write.
         causes = cursor.scores.unsolved.causes if cursor.scores else {}
         has_answer = bool(cursor.succeeded) or "wrong_answer" in causes
-        if path in self._asked_for or not (is_prompt(path) or (is_settings(path) and has_answer)):
+        is_gone = not _state(path)
+        is_likely_edit = is_gone or is_prompt(path) or (is_settings(path) and has_answer)
+        if path in self._asked_for or not is_likely_edit:
             return False
         if path in code.agent.inputs:
             planned = [one for one in code.versions.agents if not one.is_unplanned]
             return self._scored() > planned[-1].scored_before
         if self._shares_directory and _is_told(path, config, code.agent.files | code.agent.inputs):
             return False
-        return bool(cursor.has_judge_finished)
+        return bool(cursor.has_judge_finished) or (is_gone and is_prompt(path))
 
     def _check_judge(self, job: ProcessConfig | None) -> None:
         """Accepts an edited judge if it is unused and no file is gone; else sets `_judge_edit`."""
@@ -202,7 +204,7 @@ class CodeWatch:
         assert code is not None, "BUG: the code is gone"
         for path, known in tracked.inputs.items():
             digest = self._digest(path)
-            if digest not in ("", known) and self._is_only_read(path, code, job):
+            if known not in ("", digest) and self._is_only_read(path, code, job):
                 edits[path] = digest
         if not (edits and self._shares_directory):
             return edits
