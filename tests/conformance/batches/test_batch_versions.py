@@ -539,9 +539,8 @@ def test_nothing_runs_while_a_file_of_the_judge_is_missing(run, judge):
     assert run.scores() == ["solved"] * 4
 
 
-@pytest.mark.parametrize(
-    ("name", "solved"), [("rubric.md", 0), ("rubric.md", 1), ("expected.txt", 1)]
-)
+@pytest.mark.parametrize("solved", [0, 1])
+@pytest.mark.parametrize("name", ["rubric.md", "expected.txt"])
 def test_file_of_the_judge_that_goes_missing_stops_the_batch(run, name, solved):
     Path("judge.sh").write_text(f"grep -qxf {name}\n")
     Path(name).write_text("42\n")
@@ -607,6 +606,23 @@ def test_prompt_that_goes_missing_stops_the_batch(run):
     assert run.again("resume").code == 2
     Path("moved").rename("prompt.txt")
     run.again("resume")
+    assert run.scores() == ["solved"] * 4
+
+
+@pytest.mark.parametrize("check", ["", "os.path.exists('prompt.txt') and "], ids=["crash", "wrong"])
+def test_attempt_that_fails_without_its_prompt_has_no_verdict(run, check):
+    Path("agent.py").write_text(
+        "import os, sys\nos.system(f'test -e on-{sys.argv[1]} && . ./on-{sys.argv[1]}')\n"
+        f"print({check}open('prompt.txt').read())\n"
+    )
+    Path("prompt.txt").write_text("42")
+    Path("on-t2").write_text("mv prompt.txt moved; rm on-t2")
+
+    run.start("--parallel=1", *JUDGE, *AGENT)
+
+    assert run.scores() == ["solved", "unscored", "unscored", "unscored"]
+    Path("moved").rename("prompt.txt")
+    assert "extra tr" not in run.again("resume").err
     assert run.scores() == ["solved"] * 4
 
 

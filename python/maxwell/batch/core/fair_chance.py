@@ -64,7 +64,8 @@ def _reached_own_limit(job: _Job) -> bool:
     return job.exited.cause in _OWN_LIMITS or bool(job.exited.has_spent_default_budget)
 
 
-def _was_paused_or_crowded(job: _Job) -> bool:
+def _had_setback(job: _Job) -> bool:
+    """It was paused or crowded, or `CodeWatch` has found one of its files missing."""
     return bool(job.exited.setback)
 
 
@@ -117,7 +118,7 @@ _CHANCES: Final[tuple[tuple[Callable[[_Job], bool], bool], ...]] = (
     (_reached_own_limit, _FAIR),
     (_was_ended_from_outside, _UNFAIR),
     (_spent_own_dollars, _FAIR),
-    (_was_paused_or_crowded, _UNFAIR),
+    (_had_setback, _UNFAIR),
     (_met_shared_limit, _UNFAIR),
     (_was_refused_every_call, _UNFAIR),
     (_answered_without_late_reply, _FAIR),

@@ -6,7 +6,7 @@ jobs that share a directory may write files that look like code. Such a file is 
 
 Nothing shows who has written an input. So any that changes during a run is work too, unless the
 jobs cannot write it, or it has outlasted an attempt, no task names it, and it is a prompt, a
-rubric, a settings file or gone.
+rubric, a settings file or gone. A file of the judge that is gone need not have outlasted one.
 """
 
 from __future__ import annotations
@@ -95,7 +95,11 @@ class CodeWatch:
         self._judging.add(job.index)
 
     def checked_exit(self, job: ProcessConfig, exited: Process) -> Process:
-        """Returns a job's final status. An edited judge loses its verdict, and stops the batch."""
+        """Returns a job's final status, without any verdict that an edit has spoiled.
+
+        An edited judge also stops the batch. A failure while a file of the agent is missing is a
+        setback, so the attempt is repeated.
+        """
         self._note_written_inputs(job)
         # A judge may have outlasted a restart of the node, which empties `_judging`.
         was_judged = job.index in self._judging or (exited.judging and exited.judging.has_verdict)
@@ -103,6 +107,8 @@ class CodeWatch:
             self._note_agent_version(job)
         self._check_judge(job)
         self._judging.discard(job.index)
+        if exited.exit_code != 0 and self._may_have_lacked_file(job):
+            exited = replace(exited, setback="lost_file")
         if not (self._judge_edit and exited.judging and exited.judging.has_verdict):
             return exited
         self._stop(self._judge_edit)
@@ -147,6 +153,10 @@ class CodeWatch:
             agent = code.agent.with_edits(edits)
             self._update(code.with_unplanned_agent(agent, self._scored()))
 
+    def _may_have_lacked_file(self, job: ProcessConfig) -> bool:
+        has_run_command = self._core.result(job.index).judged_next is None
+        return has_run_command and not all(self._agent_edits().values())
+
     def _agent_edits(self) -> Digests:
         code = self._core.template.code
         return {} if code is None else self._edits(code.agent, None)
@@ -178,7 +188,7 @@ class CodeWatch:
             return self._scored() > planned[-1].scored_before
         if self._shares_directory and _is_told(path, config, code.agent.files | code.agent.inputs):
             return False
-        return bool(cursor.has_judge_finished) or (is_gone and is_prompt(path))
+        return bool(cursor.has_judge_finished) or is_gone
 
     def _check_judge(self, job: ProcessConfig | None) -> None:
         """Accepts an edited judge if it is unused and no file is gone; else sets `_judge_edit`."""
