@@ -214,16 +214,19 @@ def test_running_batch_can_be_read_but_not_resumed():
 
 def test_terminal_gets_one_line_of_progress():
     main, terminal = pty.openpty()
-    code = "import maxwell; maxwell.run_batch('sleep {task}', ['0.1'])"
+    os.mkfifo("gate")
+    code = "import maxwell; maxwell.run_batch('cat {task}', ['gate'])"
     env = environment({"TERM": "xterm", "MAXWELL_NO_PROGRESS": ""})
     with subprocess.Popen([sys.executable, "-c", code], stderr=terminal, env=env):
         os.close(terminal)
         shown = b""
         with suppress(OSError), open(main, "rb", buffering=0) as screen:
+            while b"\rcat: " not in shown:
+                shown += screen.read(4096)
+            Path("gate").write_text("")
             while data := screen.read(4096):
                 shown += data
-    assert b"\rsleep: " in shown
-    assert b"\r\x1b[Kmaxwell: sleep finished" in shown
+    assert b"\r\x1b[Kmaxwell: cat finished" in shown
 
 
 def test_log_gets_a_line_a_minute(monkeypatch, capsys):
