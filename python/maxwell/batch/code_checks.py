@@ -37,7 +37,7 @@ class CodeChange:
         self._agent: Code | None = None  # This and `_judge` are set only if they have changed.
         self._judge: Code | None = None
         self._lost_judge = ""
-        has_lost_script = False
+        lost_script = ""
         if tracked is not None and found is not None:
             agent = found.agent.without(tracked.work)  # Files that the jobs write are not code.
             agent = _with_lost_inputs(agent, tracked.agent)
@@ -46,10 +46,11 @@ class CodeChange:
                 judge = found.judge.without(tracked.work)
                 if _if_changed(judge, tracked.judge):
                     self._judge = _with_lost_inputs(judge, tracked.judge)
-                self._lost_judge = _lost_file(judge, tracked.judge)
-                has_lost_script = bool(tracked.judge and self._lost_judge in tracked.judge.files)
+                if tracked.judge and tracked.judge.command_sha256 == judge.command_sha256:
+                    lost_script = _lost_script(judge, tracked.judge)
+                    self._lost_judge = lost_script or _lost_input(judge, tracked.judge)
         self.has_new_agent: Final = self._agent is not None
-        self.has_new_judge: Final = self._judge is not None and not has_lost_script
+        self.has_new_judge: Final = self._judge is not None and not lost_script
 
     def adopted(
         self,
@@ -110,19 +111,23 @@ def _if_changed(found: Code, earlier: Code | None) -> Code | None:
     return found if earlier is None or found.differs_from(earlier) else None
 
 
-def _lost_file(found: Code, earlier: Code | None) -> str:
-    """Returns a missing script or input of an unchanged judge, which must not count as an edit."""
-    if earlier is None or found.command_sha256 != earlier.command_sha256:
-        return ""
-    if found.files != earlier.files:
-        return "" if found.files else next(iter(earlier.files))
-    return next((path for path in _lost_inputs(found, earlier) if earlier.inputs[path]), "")
+def _lost_script(found: Code, earlier: Code) -> str:
+    """Returns the missing script of an unchanged command, which must not count as an edit."""
+    return "" if found.files else next(iter(earlier.files), "")
+
+
+def _lost_input(found: Code, earlier: Code) -> str:
+    """Returns a missing input of unchanged code."""
+    lost = _lost_inputs(found, earlier) if found.files == earlier.files else []
+    return next((path for path in lost if earlier.inputs[path]), "")
 
 
 def _with_lost_inputs(found: Code, earlier: Code | None) -> Code:
     """Keeps missing inputs listed, so that both their loss and their return are changes."""
-    lost = dict.fromkeys(_lost_inputs(found, earlier), "") if earlier else {}
-    return replace(found, inputs=found.inputs | lost)
+    if earlier is None or not (lost := _lost_inputs(found, earlier)):
+        return found
+    inputs = found.inputs | dict.fromkeys(lost, "")
+    return replace(found, inputs=inputs, task_paths=found.task_paths | earlier.task_paths)
 
 
 def _lost_inputs(found: Code, earlier: Code) -> list[str]:

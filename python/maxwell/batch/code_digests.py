@@ -25,6 +25,7 @@ from maxwell.batch.core.versions import ENV_FILE, Code, FoundCode, is_env_file
 from maxwell.batch.loaded_settings import loads_settings, paths_of_function, settings_in
 from maxwell.batch.named_inputs import named_inputs
 from maxwell.batch.submission import without_secrets
+from maxwell.batch.task_inputs import task_inputs, task_paths
 from maxwell.config.tasks import TaskTemplate
 from maxwell.config.variants import variants
 from maxwell.records.function_command import function_of
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from maxwell.batch.core.versions import Digests
+    from maxwell.batch.task_inputs import Rows
     from maxwell.config import JobRequest, ProcessConfig
     from maxwell.records.function_command import FunctionId
 
@@ -44,12 +46,12 @@ _GIT_TIMEOUT_S: Final = 2
 
 
 def found_code(
-    config: ProcessConfig, tasks: TaskTemplate | None, *, is_watched: bool = False
+    config: ProcessConfig, tasks: TaskTemplate | None, watched_rows: Rows | None = None
 ) -> FoundCode | None:
     """Returns None if a batch has no score, or runs no code from this machine's files.
 
-    Only a judged batch that `is_watched` has inputs. Without a watch on its jobs, as in a cluster,
-    nothing would tell inputs from the files that the jobs write.
+    Only a judged batch with `watched_rows` has inputs. Without a watch, as in a cluster, nothing
+    would tell inputs from the files that the jobs write.
     """
     is_scored = tasks is not None or bool(config.judge)
     if not (is_scored and config.command) or config.is_tenant or config.directory_id:
@@ -61,10 +63,11 @@ def found_code(
         is_function = function_of(config.judge) is not None  # Its `judge_folder` is its package.
         as_judge = config if is_function else replace(config, project_folder=config.judge_folder)
         judge, _ = _code(config.judge, ["sh", "-c", config.judge], as_judge, tasks)
-        if is_watched:
-            agent = _with_inputs(agent, _agent_paths(config, tasks), config.command, config)
-            judge_paths = NamedPaths(["sh", "-c", config.judge])
-            judge = _with_inputs(judge, judge_paths, config.judge, as_judge)
+        if (rows := watched_rows) is not None:
+            paths = _agent_paths(config, tasks)
+            agent = _with_inputs(agent, paths, config.command, config, tasks, rows)
+            paths = NamedPaths(["sh", "-c", config.judge])
+            judge = _with_inputs(judge, paths, config.judge, as_judge, tasks, rows)
     return FoundCode(agent=agent, judge=judge, variant_files=variant_files)
 
 
@@ -127,7 +130,12 @@ def _agent_paths(config: JobRequest, tasks: TaskTemplate) -> NamedPaths:
 
 
 def _with_inputs(
-    code: Code, paths: NamedPaths, given: str | Sequence[str], config: JobRequest
+    code: Code,
+    paths: NamedPaths,
+    given: str | Sequence[str],
+    config: JobRequest,
+    tasks: TaskTemplate,
+    rows: Rows,
 ) -> Code:
     """Adds the inputs that `paths` or the code name, apart from the task list."""
     if function := function_of(given):
@@ -137,11 +145,13 @@ def _with_inputs(
     else:
         files = [Path(path) for path in code.files if not is_env_file(path)]
         paths.include(paths_of_code(files))
-    homes = {config.project_folder or config.judge_folder, config.folder}
-    found = named_inputs(paths, {*filter(None, homes), *(file.parent for file in files)})
+    folders = (config.project_folder or config.judge_folder, config.folder)
+    homes = {*filter(None, folders), *(file.parent for file in files)}
     others = {*code.files, *config.judge_only_files}
-    inputs = (path for path in found if others.isdisjoint((path, os.path.realpath(path))))
-    return replace(code, inputs=_digests(inputs))
+    shared = (one for one in named_inputs(paths, homes) if os.path.realpath(one) not in others)
+    per_task = task_paths(paths, homes, tasks, rows)
+    inputs = (one for one in (*shared, *task_inputs(per_task, tasks, rows)) if one not in others)
+    return replace(code, inputs=_digests(inputs), task_paths=per_task)
 
 
 def _step_templates(config: JobRequest, variant: dict[str, str]) -> Iterator[TaskTemplate]:

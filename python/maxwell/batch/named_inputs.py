@@ -13,6 +13,8 @@ from itertools import islice, product
 from pathlib import PurePath
 from typing import TYPE_CHECKING, Final
 
+from maxwell.runtimes.command.own_files.named_paths import is_answer_key, without_base
+
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
     from pathlib import Path
@@ -58,17 +60,39 @@ def named_inputs(paths: NamedPaths, homes: Collection[Path]) -> list[str]:
     """Returns the absolute paths of small files in `homes`, or in a named directory of one."""
     written = {*map(os.path.basename, paths.written)}
     names = sorted(
-        name
+        without_base(name)
         for name in paths.read
-        if name.endswith(_SUFFIXES) and os.path.basename(name) not in written
+        if (name.endswith(_SUFFIXES) or is_answer_key(name))
+        and os.path.basename(name) not in written
     )
     if not names:
         return []
-    directories = [*sorted(map(str, homes)), *sorted(_named_directories(paths.read, homes))]
-    pairs = islice(product(directories, names), _LOOKUPS_MAX)
-    inputs = (os.path.join(*pair) for pair in pairs if _may_be_input(*pair))
+    pairs = islice(product(input_directories(paths, homes), names), _LOOKUPS_MAX)
+    inputs = (os.path.join(*pair) for pair in pairs if may_be_input(*pair))
     candidates = dict.fromkeys(map(os.path.normpath, inputs))
-    return [*islice(filter(_is_small_file, candidates), _FILES_MAX)]
+    return [*islice((one for one in candidates if input_size_bytes(one) is not None), _FILES_MAX)]
+
+
+def input_directories(paths: NamedPaths, homes: Collection[Path]) -> list[str]:
+    """Returns the directories from which a program's relative paths may start."""
+    return [*sorted(map(str, homes)), *sorted(_named_directories(paths.read, homes))]
+
+
+def may_be_input(directory: str, name: str) -> bool:
+    """Returns False for a path that is named like an output or a secret."""
+    if not _NO_INPUT.search("/".join(name.split("/")[-2:])):
+        return True
+    path = f"{os.path.basename(directory)}/{name}"
+    return _PROMPT_TOPIC.search(path) is not None or is_answer_key(path)
+
+
+def input_size_bytes(path: str) -> int | None:
+    """Returns None unless a path is a file that is small enough to track."""
+    with suppress(OSError):
+        is_file = path.isprintable() and os.path.isfile(path)
+        if is_file and (size_bytes := os.path.getsize(path)) <= _SIZE_BYTES_MAX:
+            return size_bytes
+    return None
 
 
 def is_prompt(path: str) -> bool:
@@ -88,24 +112,11 @@ def is_public_prompt(path: str) -> bool:
     return is_prompt(path) and not is_settings(path)
 
 
-def _may_be_input(directory: str, name: str) -> bool:
-    if not _NO_INPUT.search("/".join(name.split("/")[-2:])):
-        return True
-    return _PROMPT_TOPIC.search(f"{os.path.basename(directory)}/{name}") is not None
-
-
 def _named_directories(words: Iterable[str], homes: Iterable[Path]) -> Iterator[str]:
     """Code often joins the parts of a path, as in `HERE / "prompts" / "system.md"`."""
     names = {word.removeprefix("./").strip("/") for word in words}
     for home in homes:
         with suppress(OSError):
             for name in names.intersection(os.listdir(home)):
-                if not _NO_INPUT.search(name) and os.path.isdir(home / name):
+                if may_be_input(str(home), f"{name}/*") and os.path.isdir(home / name):
                     yield str(home / name)
-
-
-def _is_small_file(path: str) -> bool:
-    with suppress(OSError):
-        is_file = path.isprintable() and os.path.isfile(path)
-        return is_file and os.path.getsize(path) <= _SIZE_BYTES_MAX
-    return False

@@ -9,10 +9,11 @@ import msgspec
 from maxwell.records.exit_causes import Cause
 from maxwell.records.states import Outcome
 
-type Setback = Literal["paused", "crowded"]
+type Setback = Literal["paused", "crowded", "lost_file"]
 """An outside cause that may explain the failure of a batch's process.
 
 `crowded` means that it timed out after longer waits for a core than its clock leaves out.
+`lost_file` means that a file of the agent went missing during the run.
 """
 type ErrorKind = Literal[
     "", "variable", "file", "hidden", "work", "setup", "outage", "answer", "crash"

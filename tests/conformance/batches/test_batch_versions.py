@@ -1,6 +1,5 @@
 """One score has one agent and one judge, and every task has the variables of the first."""
 
-import csv
 import hashlib
 import json
 import os
@@ -15,66 +14,16 @@ import pytest
 
 import maxwell
 from maxwell.errors import ConfigError
-from support.conformance.deployment import Daemon, cli, output_of
+from support.conformance.deployment import cli, output_of
+from support.conformance.edited_project import AGENT, JUDGE, project, run
 from support.conformance.scored_batch import batch, open_interface  # noqa: F401 - a fixture
 from support.vm_files import write_tree
 
+__all__ = ["project", "run"]
+
 needs_sandbox = pytest.mark.skipif(not shutil.which("bwrap"), reason="needs bubblewrap")
 
-AGENT = ("--", sys.executable, "-B", "agent.py", "{id}")
-JUDGE = ("--judge", "sh judge.sh")
 OPTIONAL_PROMPT = "import os\nANSWER = os.path.exists('prompt.txt') and open('prompt.txt').read()\n"
-
-
-class Project:
-    """Four tasks, whose answer is 42. The agent of a task also runs any script `on-ID`."""
-
-    def __init__(self, selector):
-        self._selector = selector
-        Path("tasks.csv").write_text("id\nt1\nt2\nt3\nt4\n")
-        Path("answers.py").write_text("ANSWER = 42\n")
-        Path("judge.sh").write_text("grep -qx 42\n")
-        Path("agent.py").write_text(
-            "import os, sys, answers\n"
-            "os.system(f'T={sys.argv[1]}; echo $T >> ran; test -e on-$T && . ./on-$T')\n"
-            "print(answers.ANSWER)\n"
-        )
-
-    def start(self, *words, **options):
-        is_node = self._selector[0] == "--node"
-        first = ("submit", "--wait", *self._selector) if is_node else ("run", "--out", "out")
-        return cli(*first, "--name", "b", "--tasks", "tasks.csv", *words, **options)
-
-    def again(self, command, *words, **options):
-        return cli(command, "b", "--wait", *self._selector, *words, **options)
-
-    def scores(self):
-        rows = csv.DictReader(output_of("report", "b", "--csv", *self._selector).splitlines())
-        return [row["score"] for row in rows]
-
-    def ran(self):
-        return sorted(Path("ran").read_text().split())
-
-
-@pytest.fixture
-def run(tmp_path, monkeypatch):
-    (tmp_path / "project").mkdir()
-    monkeypatch.chdir(tmp_path / "project")
-    return Project(("--run", "out"))
-
-
-@pytest.fixture(params=["standalone", "node"])
-def project(request, run, tmp_path):
-    if request.param == "standalone":
-        yield run
-        return
-    daemon = Daemon(tmp_path / "state")
-    daemon.start()
-    try:
-        daemon.await_ready()
-        yield Project(("--node", str(daemon.state)))
-    finally:
-        daemon.stop()
 
 
 @pytest.mark.tier("ci", cases=["standalone"])
@@ -497,7 +446,9 @@ def test_each_edit_of_a_prompt_is_signed(run):
     assert len({one["prompts_sha256"] for one in code["agents"]}) == 3
 
 
-@pytest.mark.parametrize("name", ["rubric.md", "judge_prompt.txt", "grading.toml"])
+@pytest.mark.parametrize(
+    "name", ["rubric.md", "judge_prompt.txt", "grading.toml", "expected_output.csv"]
+)
 def test_edit_of_a_rubric_stops_the_batch_and_judges_again(run, name):
     Path("judge.sh").write_text(f"grep -qxf {name}\n")
     Path(name).write_text("41\n")
@@ -557,14 +508,14 @@ def test_file_of_the_judge_that_goes_missing_stops_the_batch(run, name, solved):
 
 
 def test_return_of_a_file_that_an_edited_judge_lacked_judges_again(run):
-    Path("judge.sh").write_text("grep -qxf expected.txt\n")
-    Path("expected.txt").write_text("42\n")
+    Path("judge.sh").write_text("grep -qxf key.txt\n")
+    Path("key.txt").write_text("42\n")
     run.start(*JUDGE, *AGENT)
-    Path("expected.txt").rename("moved")
-    Path("judge.sh").write_text("grep -qxf expected.txt || exit 1\n")
+    Path("key.txt").rename("moved")
+    Path("judge.sh").write_text("grep -qxf key.txt || exit 1\n")
     run.again("resume")
     assert run.scores() == ["unsolved"] * 4
-    Path("moved").rename("expected.txt")
+    Path("moved").rename("key.txt")
 
     run.again("resume")
 

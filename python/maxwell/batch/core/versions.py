@@ -9,6 +9,7 @@ an edit through `with_agent` or `with_judge`, while `with_unplanned_agent` only 
 from __future__ import annotations
 
 import hashlib
+from itertools import islice
 from pathlib import PurePath
 from posixpath import commonpath
 from typing import TYPE_CHECKING, Final
@@ -17,6 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.batch.named_inputs import is_public_prompt
+from maxwell.batch.task_inputs import TaskPath
 from maxwell.records.code_versions import BatchCode, CodeVersion
 
 if TYPE_CHECKING:
@@ -41,12 +43,14 @@ class Code(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         function_sha256: that of the function that it runs, if any.
         inputs: its prompts and other data; see `named_inputs`. Only the prompts count in the
             `version`, which is published. One that has gone missing has an empty digest.
+        task_paths: where each task has one of the `inputs`.
     """
 
     command_sha256: str = ""
     function_sha256: str = ""
     files: Digests = {}
     inputs: Digests = {}
+    task_paths: frozenset[TaskPath] = frozenset()
     git_commit: str = ""
 
     def without(self, paths: Collection[str]) -> Code:
@@ -60,12 +64,17 @@ class Code(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return replace(self, files=files, inputs=inputs)
 
     def with_new_inputs(self, found: Code | None) -> Code:
-        """Adds the inputs that have appeared. One that has moved replaces its former path."""
+        """Adds the inputs that have appeared. One that has moved replaces its former path.
+
+        A name that an unmoved input has too, as in `cases/{id}/key.txt`, shows no move.
+        """
         if found is None:
             return self
         names = {PurePath(path).name for path in found.inputs.keys() - self.inputs.keys()}
-        moved = [k for k in self.inputs if k not in found.inputs and PurePath(k).name in names]
-        return replace(self, inputs=found.inputs | self.without(moved).inputs)
+        names -= {PurePath(path).name for path in found.inputs.keys() & self.inputs.keys()}
+        moved = {k for k in self.inputs if k not in found.inputs and PurePath(k).name in names}
+        inputs = found.inputs | self.without(moved).inputs
+        return replace(self, inputs=inputs, task_paths=self.task_paths | found.task_paths)
 
     def changed_files(self, earlier: Code) -> list[str]:
         """An input that only one of the two lists does not count, as it may be an output."""
@@ -161,7 +170,7 @@ class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
         """Names the changes that the digest of a version does not show."""
         changed = agent.changed_files(self.agent)
         files = (PurePath(one).name for one in changed if is_env_file(one) or one in agent.inputs)
-        return (*self.changed_env, *dict.fromkeys(files))
+        return (*self.changed_env, *islice(dict.fromkeys(files), _FILES_SHOWN))
 
     def with_judge(self, judge: Code, *, replaces_verdicts: bool) -> TrackedCode:
         earlier = self.versions.judges if replaces_verdicts else self.versions.judges[:-1]

@@ -80,7 +80,7 @@ def _has_whole_export(run: SavedRun) -> bool:
 
 def _has_same_judge(run: SavedRun) -> bool:
     from maxwell.batch.code_checks import CodeChange
-    from maxwell.batch.code_digests import found_code
+    from maxwell.batch.code_digests import file_digest, found_code
     from maxwell.config.parse import parse_fleet
     from maxwell.config.table_reader import Source
 
@@ -94,7 +94,11 @@ def _has_same_judge(run: SavedRun) -> bool:
         fleet = parse_fleet(tables, Path(work.folder), source=Source("run"), use="submission")
     except MaxwellError, TypeError, msgspec.MsgspecError:
         return False
-    if record.code and record.code.judge and record.code.judge.function_sha256:
+    judge = record.code and record.code.judge
+    if judge and judge.function_sha256:
         return False  # The names of its files are in the function, which only a node unpacks.
-    found = found_code(fleet.processes[0], record.tasks, is_watched=True)
+    # Without the rows, `found_code` omits the files of which each task has its own.
+    if judge and any(file_digest(path) != known for path, known in judge.inputs.items()):
+        return False
+    found = found_code(fleet.processes[0], record.tasks, watched_rows=list)
     return not CodeChange(record.code, found).has_new_judge

@@ -344,19 +344,22 @@ def _with_commands_missing_file(job: ProcessConfig, status: ExitStatus, text: st
 
 
 def _with_judges_missing_file(job: ProcessConfig, status: ExitStatus, text: str) -> ExitStatus:
-    """Blames the command for unwritten work, or voids the verdict if the sandbox lacks a file."""
+    """Blames the command for unwritten work, or voids the verdict if the judge lacks its file."""
     if not status.error:
         return status
-    from maxwell.runtimes.command.own_files.missing import lacks_work, missing_file
+    from maxwell.runtimes.command.own_files.missing import lacks_work, missing_file, missing_key
     from maxwell.runtimes.command.own_files.ownership import Ownership
 
     files = Ownership(job)
     if lacks_work(files, status.error):
         return replace(status, error_kind="work")
     missing = missing_file(files, status.error, text, is_judge=True) if job.confine else None
-    if missing is None or missing.is_hidden:
+    if missing is not None and not missing.is_hidden:
+        hint = "name it in --judge, or show it to the job too with --dir"
+        error = f"its sandbox lacks {shlex.quote(str(missing.path))}; {hint}"
+    elif status.error_kind != "answer" and (key := missing_key(files, status.error)):
+        error = f"it cannot find the answer key {shlex.quote(key)}"
+    else:
         return status
-    name = shlex.quote(str(missing.path))
-    error = f"its sandbox lacks {name}; name it in --judge, or show it to the job too with --dir"
     reason = "its judge gave no verdict"
     return replace(status, outcome="trapped", cause="judge_failed", reason=reason, error=error)

@@ -143,7 +143,11 @@ class TaskStore:
 
     def rows(self, batch: str) -> EncodedRows:
         """Returns a committed task list."""
-        return EncodedRows(row for _, row in self._rows.scan(batch + _SEPARATOR))
+        return EncodedRows(self.scan_rows(batch))
+
+    def scan_rows(self, batch: str) -> Iterator[list[str]]:
+        """Reads only as much of a task list as the caller takes."""
+        return (row for _, row in self._rows.scan(batch + _SEPARATOR))
 
     def row(self, batch: str, index: int) -> list[str] | None:
         return self._rows.get(task_key(batch, index))
@@ -244,6 +248,7 @@ class StoredResults:
         self._store = store
         self._batch = batch
         self._submitted_s = submitted_s
+        self._tasks: TaskTemplate | None = None
 
     def is_recorded(self) -> bool:
         return self._store.has_own_record(self._batch, self._submitted_s)
@@ -261,9 +266,11 @@ class StoredResults:
         self._store.set_results(self._batch, results)
 
     def name(self, index: int) -> str:
-        record = self._store.own_record(self._batch, self._submitted_s)
         row = self._store.row(self._batch, index)
-        row_id = record.tasks.row_ids([row])[0] if record and record.tasks and row else ""
+        if row and self._tasks is None:  # The record can have the digests of many files.
+            record = self._store.own_record(self._batch, self._submitted_s)
+            self._tasks = record and record.tasks
+        row_id = self._tasks.row_ids([row])[0] if self._tasks and row else ""
         return row_id or member_name(split_grant_suffix(self._batch)[0], index)
 
     def provisional(self, index: int) -> ProvisionalResult | None:

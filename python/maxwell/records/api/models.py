@@ -461,7 +461,7 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     has_conflicts: bool | msgspec.UnsetType = msgspec.UNSET
     """With `results_missing`, whether a task's files had to be saved under new names."""
     setback: str | msgspec.UnsetType = msgspec.UNSET
-    """`paused` or `crowded`, if that may have made the command of a batch's job fail."""
+    """`paused`, `crowded` or `lost_file`, if that may have made a batch's command fail."""
     has_spent_default_budget: bool | msgspec.UnsetType = msgspec.UNSET
     """True if the command of a batch's job has ended because it used up that budget by itself."""
     error: str | msgspec.UnsetType = msgspec.UNSET

@@ -6,7 +6,12 @@ jobs that share a directory may write files that look like code. Such a file is 
 
 Nothing shows who has written an input. So any that changes during a run is work too, unless the
 jobs cannot write it, or it has outlasted an attempt, no task names it, and it is a prompt, a
-rubric, a settings file or gone. A file of the judge that is gone need not have outlasted one.
+rubric, an answer key, a settings file or gone. A file of the judge that is gone need not have
+outlasted one.
+
+An input of which each task has its own is checked only around that task. A change is an edit if
+it precedes the task, or if the file of a waiting task has changed too. Once one such file is work,
+so are those of the other tasks.
 """
 
 from __future__ import annotations
@@ -22,8 +27,11 @@ from maxwell.batch.code_digests import file_digest, found_code
 from maxwell.batch.core.fair_chance import had_fair_chance
 from maxwell.batch.core.versions import describe_files, is_env_file
 from maxwell.batch.named_inputs import is_prompt, is_settings
+from maxwell.batch.task_inputs import files_by_task
 from maxwell.config.tasks import VARIABLE_PREFIX
 from maxwell.records.exit_causes import Cancellation
+from maxwell.runtimes.command.judge_only import without_judge_columns
+from maxwell.runtimes.command.own_files.named_paths import is_answer_key
 from maxwell.runtimes.command.python_modules import read_text
 
 if TYPE_CHECKING:
@@ -31,6 +39,7 @@ if TYPE_CHECKING:
 
     from maxwell.batch.core.batch import Batch
     from maxwell.batch.core.versions import Code, Digests, TrackedCode
+    from maxwell.batch.task_inputs import Rows
     from maxwell.config import JobRequest, ProcessConfig
     from maxwell.records.api.models import Process
     from maxwell.util.clock import Clock
@@ -53,11 +62,15 @@ class CodeWatch:
 
     Args:
         core: the batch, whose template has its code.
+        rows: its list.
         save_template: stores that template after a change.
     """
 
-    def __init__(self, core: Batch, clock: Clock, save_template: Callable[[], None]) -> None:
+    def __init__(
+        self, core: Batch, rows: Rows, clock: Clock, save_template: Callable[[], None]
+    ) -> None:
         self._core = core
+        self._rows = rows
         self._save_template = save_template
         self._clock = clock
         self._readings: dict[str, _Reading] = {}
@@ -65,10 +78,19 @@ class CodeWatch:
         """The tasks whose command has ended, and whose judge has not."""
         self._judge_edit = ""
         """Why no further verdict of this run counts, even if the edit is reverted."""
-        self._input_states = {path: _state(path) for path in _inputs(core.template.code)}
+        self._input_states = {path: _state(path) for one in self._programs for path in one.inputs}
         """Unlike a digest, a state also shows that a job has written the same contents again."""
         self._asked_for: set[str] = set()
         """The inputs that a started task names, and that may therefore be its answer."""
+        tasks = core.template.tasks
+        paths = {path for one in self._programs for path in one.task_paths}
+        self._task_files = [files_by_task(path, tasks, rows()) for path in paths] if tasks else []
+        per_task = {path for files in self._task_files for path in files.values()}
+        self._shared = [path for path in self._input_states if path not in per_task]
+        self._started: set[str] = set()
+        """The own inputs of the tasks that have started."""
+        self._edited: set[str] = set()
+        """Those that someone else has changed. They are then checked around every job."""
 
     def allows_start(self) -> bool:
         """Cancels the queued tasks and returns False if the next job would run edited code."""
@@ -82,10 +104,16 @@ class CodeWatch:
         return not reason
 
     def note_task(self, job: ProcessConfig) -> None:
-        """Notes the inputs that a job's task names, before another job can see them change."""
-        if self._shares_directory:
-            inputs, values = _inputs(self._core.template.code), _task_values(job)
-            self._asked_for.update(path for path in inputs if _is_named(path, values))
+        """Notes the inputs of a job that is about to start, before it can change them."""
+        own = self._own_inputs(job)
+        # An earlier attempt may have written them just before a crash of the node.
+        if own and not self._core.result(job.index).history:
+            for path in own - self._started:
+                known = {one.inputs.get(path) for one in self._programs}
+                if known.isdisjoint(("", self._digest(path))):
+                    self._edited.add(path)
+        self._started |= own
+        self._note_asked_for(job)
 
     def before_judge(self, job: ProcessConfig) -> None:
         """Checks for edits that a job's command may have seen or made, before its judge starts."""
@@ -107,7 +135,7 @@ class CodeWatch:
             self._note_agent_version(job)
         self._check_judge(job)
         self._judging.discard(job.index)
-        if exited.exit_code != 0 and self._may_have_lacked_file(job):
+        if exited.exit_code != 0 and not all(self._seen_edits(job).values()):
             exited = replace(exited, setback="lost_file")
         if not (self._judge_edit and exited.judging and exited.judging.has_verdict):
             return exited
@@ -123,7 +151,7 @@ class CodeWatch:
         template = self._core.template
         if (code := template.code) is None or not (self._shares_directory or code.judge):
             return
-        if (found := found_code(template.config, template.tasks, is_watched=True)) is None:
+        if (found := found_code(template.config, template.tasks, self._rows)) is None:
             return
         work: set[str] = set()
         for old, new in ((code.agent, found.agent), (code.judge, found.judge)):
@@ -131,6 +159,11 @@ class CodeWatch:
                 work |= new.inputs.keys() - old.inputs.keys()
                 work |= new.files.keys() - old.files.keys() if self._shares_directory else set()
         self._update(code.with_work(work))
+
+    @property
+    def _programs(self) -> list[Code]:
+        code = self._core.template.code
+        return [*filter(None, (code.agent, code.judge))] if code else []
 
     @property
     def _shares_directory(self) -> bool:
@@ -147,15 +180,13 @@ class CodeWatch:
 
     def _note_agent_version(self, job: ProcessConfig) -> None:
         """Records an edit of the agent as a version, as the job's answer may have come from it."""
-        core = self._core
-        has_run_command = core.result(job.index).judged_next is None
-        if has_run_command and (edits := self._agent_edits()) and (code := core.template.code):
+        if (edits := self._seen_edits(job)) and (code := self._core.template.code):
             agent = code.agent.with_edits(edits)
             self._update(code.with_unplanned_agent(agent, self._scored()))
 
-    def _may_have_lacked_file(self, job: ProcessConfig) -> bool:
-        has_run_command = self._core.result(job.index).judged_next is None
-        return has_run_command and not all(self._agent_edits().values())
+    def _seen_edits(self, job: ProcessConfig) -> Digests:
+        """Returns the edits of the agent, unless the job has only run a judge."""
+        return self._agent_edits() if self._core.result(job.index).judged_next is None else {}
 
     def _agent_edits(self) -> Digests:
         code = self._core.template.code
@@ -164,29 +195,56 @@ class CodeWatch:
     def _note_written_inputs(self, job: ProcessConfig | None = None) -> None:
         """Records the inputs that have changed in this run as work, if jobs may have done that."""
         code = self._core.template.code
-        changed = {path for path in _inputs(code) if _state(path) != self._input_states.get(path)}
-        if code is not None and changed:
-            if job is not None:  # It may have outlasted a restart of the node.
-                self.note_task(job)
-            work = (path for path in changed if not self._is_only_read(path, code, job))
-            self._update(code.with_work(work))
+        own = self._own_inputs(job) if job else set[str]()
+        changed = {*filter(self._has_changed, self._tracked(self._shared) | own)}
+        if code is None or not changed:
+            return
+        if job is not None:  # It may have outlasted a restart of the node.
+            self._note_asked_for(job)
+        work = {path for path in changed if not self._is_only_read(path, code, job)}
+        for files in self._task_files:
+            if job and files.get(job.index) in work:
+                siblings = self._tracked(files.values())
+                is_edit = any(map(self._has_changed, siblings - self._started))
+                work = work - siblings if is_edit else work | (siblings - self._edited)
+        self._edited |= (changed & own) - work
+        self._update(code.with_work(work))
+
+    def _note_asked_for(self, job: ProcessConfig) -> None:
+        if self._shares_directory:
+            inputs = self._tracked(self._shared) | self._own_inputs(job)
+            values = _task_values(job)
+            self._asked_for.update(path for path in inputs if _is_named(path, values))
+
+    def _own_inputs(self, job: ProcessConfig) -> set[str]:
+        return self._tracked(files.get(job.index, "") for files in self._task_files)
+
+    def _tracked(self, paths: Iterable[str]) -> set[str]:
+        """Returns those of `paths` that are inputs, and have not turned out to be work."""
+        programs = self._programs
+        return {path for path in paths if any(path in one.inputs for one in programs)}
+
+    def _has_changed(self, path: str) -> bool:
+        return _state(path) != self._input_states.get(path)
 
     def _is_only_read(self, path: str, code: TrackedCode, job: ProcessConfig | None) -> bool:
         """Returns whether the jobs do not write an input, so that any change is an edit."""
         config, cursor = job or self._core.config, self._core.cursor
-        if _is_out_of_reach(path, config):
+        if path in self._edited or _is_out_of_reach(path, config):
             return True
         # Settings can also be a task's answer, which an attempt that has crashed did not write.
         causes = cursor.scores.unsolved.causes if cursor.scores else {}
         has_answer = bool(cursor.succeeded) or "wrong_answer" in causes
         is_gone = not _state(path)
-        is_likely_edit = is_gone or is_prompt(path) or (is_settings(path) and has_answer)
+        is_named_as_input = is_prompt(path) or is_answer_key(path)
+        is_likely_edit = is_gone or is_named_as_input or (is_settings(path) and has_answer)
         if path in self._asked_for or not is_likely_edit:
             return False
         if path in code.agent.inputs:
             planned = [one for one in code.versions.agents if not one.is_unplanned]
             return self._scored() > planned[-1].scored_before
-        if self._shares_directory and _is_told(path, config, code.agent.files | code.agent.inputs):
+        texts = [*code.agent.files, *(one for one in self._shared if one in code.agent.inputs)]
+        if self._shares_directory and _is_told(path, config, texts):
             return False
         return bool(cursor.has_judge_finished) or is_gone
 
@@ -212,9 +270,9 @@ class CodeWatch:
         edits = {path: digest for path, digest in digests if digest != tracked.files[path]}
         code = self._core.template.code
         assert code is not None, "BUG: the code is gone"
-        for path, known in tracked.inputs.items():
+        for path in filter(tracked.inputs.get, (*self._shared, *sorted(self._edited))):
             digest = self._digest(path)
-            if known not in ("", digest) and self._is_only_read(path, code, job):
+            if digest != tracked.inputs[path] and self._is_only_read(path, code, job):
                 edits[path] = digest
         if not (edits and self._shares_directory):
             return edits
@@ -258,10 +316,6 @@ def _state(path: str) -> tuple[int, ...]:
     return (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
 
 
-def _inputs(code: TrackedCode | None) -> list[str]:
-    return [*code.agent.inputs, *(code.judge.inputs if code.judge else ())] if code else []
-
-
 def _is_out_of_reach(path: str, job: JobRequest) -> bool:
     """An attempt with its own sandboxed directory can write only that and its `--dir`."""
     file = Path(path).resolve()
@@ -269,7 +323,7 @@ def _is_out_of_reach(path: str, job: JobRequest) -> bool:
     return job.attempts_folder is not None and not any(map(file.is_relative_to, writable))
 
 
-def _is_work(path: str, code: TrackedCode, job: JobRequest) -> bool:
+def _is_work(path: str, code: TrackedCode, job: ProcessConfig) -> bool:
     """Returns whether a file that has changed is one that the jobs could have been told to write.
 
     Nothing shows which process wrote it, so this looks for its name. In another tracked Python
@@ -290,19 +344,24 @@ def _is_work(path: str, code: TrackedCode, job: JobRequest) -> bool:
     return path in code.rewritten or _is_told(path, job, others)
 
 
-def _is_told(path: str, job: JobRequest, files: Iterable[str]) -> bool:
+def _is_told(path: str, job: ProcessConfig, files: Iterable[str]) -> bool:
     """Returns whether a job's command, its task's values or one of `files` mentions a file."""
     texts = [*job.command, *_task_values(job), *(read_text(Path(file)) for file in files)]
     return _is_named(path, texts)
 
 
-def _task_values(job: JobRequest) -> list[str]:
-    return [value for key, value in job.env if key.startswith(VARIABLE_PREFIX)]
+def _task_values(job: ProcessConfig) -> list[str]:
+    """Returns the values that a job's command gets."""
+    env = without_judge_columns(job).env
+    return [value for key, value in env if key.startswith(VARIABLE_PREFIX)]
 
 
 def _is_named(path: str, texts: Iterable[str]) -> bool:
+    """`inputs/t1.txt` does not name `keys/t1.txt`."""
     name = os.path.basename(path)  # A plain search is much faster in a long task.
-    return any(name in text and re.search(rf"{_name_pattern(path)}\b", text) for text in texts)
+    directory = re.escape(os.path.basename(os.path.dirname(path)))
+    pattern = rf"(\b{directory}/|\$\w+/|(?<!\w/)){_name_pattern(path)}\b"
+    return any(name in text and re.search(pattern, text) for text in texts)
 
 
 def _name_pattern(path: str) -> str:

@@ -101,8 +101,9 @@ class BatchControl:
         self, config: ProcessConfig, admitted: PreparedWorkload, request: Submit
     ) -> BatchTemplate:
         code = request.code
-        if not request.is_retry and (found := code_of(config, request, request.tasks)):
-            code = TrackedCode.first(found)
+        if not request.is_retry:
+            found = code_of(config, request, request.tasks, lambda: request.task_rows)
+            code = found and TrackedCode.first(found)
         return BatchTemplate(
             replace(config, env=()) if request.cluster_job else config,  # `cluster_job` has `env`.
             Path(request.folder),

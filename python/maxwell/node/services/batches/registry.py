@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from maxwell.batch.core.batch import Batch
@@ -165,7 +166,8 @@ class BatchRegistry:
             self._persistent.batches[batch.number] = batch.core.template
 
         if batch.name not in self._watches:
-            self._watches[batch.name] = CodeWatch(batch.core, self._clock, save_template)
+            rows = partial(self._persistent.tasks.scan_rows, batch.name)
+            self._watches[batch.name] = CodeWatch(batch.core, rows, self._clock, save_template)
         return self._watches[batch.name]
 
     def start_attempt(self, batch: ActiveBatch) -> int | None:

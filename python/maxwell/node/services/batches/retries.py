@@ -37,10 +37,11 @@ from maxwell.runtimes.command.judge import check_judge
 from maxwell.units import format_count
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.versions import FoundCode, TrackedCode
+    from maxwell.batch.task_inputs import Rows
     from maxwell.config import AssignedJob, JobRequest, ProcessConfig
     from maxwell.config.tasks import TaskTemplate
     from maxwell.node.rpc.messages import Submit
@@ -103,7 +104,9 @@ class RetryChecks:
         has_task_directories = bool(record.tasks and record.tasks.folder)
         _check_settings(config, batch.batch, has_task_directories=has_task_directories)
         check_next_pick(config, request, batch)
-        found = code_of(config, request, record.tasks)
+        tasks = self._next_template(config, request, record.tasks)
+        rows = partial(self._next_rows, config, request)
+        found = code_of(config, request, tasks, rows)
         has_changed_judge = bool(config.judge) and (
             record.judge_digest not in (None, judge_digest(config))
             or CodeChange(record.code, found).has_new_judge
@@ -114,12 +117,13 @@ class RetryChecks:
             request = replace(request, warnings=(*request.warnings, *warnings))
         else:  # An earlier release may have accepted it with fewer checks.
             check_judge(config, has_task_directories=has_task_directories)
-        tasks = self._next_template(config, request, record.tasks)
         if tasks and (request.task_rows or request.has_new_judge):
-            keeps_rows = not _replaces_list(config, request)
-            rows = chain(self._tasks.rows(config.name) if keeps_rows else (), request.task_rows)
-            check_values(config.command, config.judge, config.escalate, tasks, rows)
+            check_values(config.command, config.judge, config.escalate, tasks, rows())
         return replace(request, tasks=tasks)
+
+    def _next_rows(self, config: ProcessConfig, request: Submit) -> Iterator[list[str]]:
+        kept = () if _replaces_list(config, request) else self._tasks.scan_rows(config.name)
+        return chain(kept, request.task_rows)
 
     def _next_template(
         self, config: ProcessConfig, request: Submit, tasks: TaskTemplate | None
@@ -132,7 +136,7 @@ class RetryChecks:
             return _grown(replace(tasks, size_bytes=0), rows).with_other_id(rows)
         tasks = _grown(tasks, rows)
         if any(column.lower() in OTHER_ID_COLUMNS for column in tasks.columns):
-            return tasks.with_other_id(EncodedRows(chain(self._tasks.rows(config.name), rows)))
+            return tasks.with_other_id(EncodedRows(self._next_rows(config, request)))
         return tasks
 
     def plan(self, config: ProcessConfig, request: Submit) -> NextRun | None:
@@ -331,11 +335,13 @@ def _missing_submission(name: str, ended: BatchProgress) -> ConfigError:
     )
 
 
-def code_of(config: ProcessConfig, request: Submit, tasks: TaskTemplate | None) -> FoundCode | None:
+def code_of(
+    config: ProcessConfig, request: Submit, tasks: TaskTemplate | None, rows: Rows
+) -> FoundCode | None:
     """Returns a submitted batch's code. Another node may have its directory, and have read it."""
     if request.cluster_job and config.folder == Path("/"):
         return request.found_code
-    return found_code(config, tasks, is_watched=not request.cluster_job)
+    return found_code(config, tasks, watched_rows=None if request.cluster_job else rows)
 
 
 def check_next_pick(config: JobRequest, request: Submit, batch: Process) -> None:

@@ -1,4 +1,4 @@
-"""Recognises a failure for lack of a file: one that a sandbox did not show, or a job's work."""
+"""Recognises a failure for lack of a file: one that a sandbox hid, an answer key or work."""
 
 from __future__ import annotations
 
@@ -25,6 +25,7 @@ _ABSENCE: Final = re.compile(
     r"(?i)no such file|not ?found|does not exist|cannot (open|find)|can't open|no .{0,40} found"
     r"|no module named|ENOENT"
 )
+_NO_SUCH_FILE: Final = re.compile(r"No such file|ENOENT|file or directory not found")
 _MODULE: Final = re.compile(r"No module named '?([\w.]+)")
 _PATH: Final = re.compile(r"""(?<!\w)'([^']+)'|"([^"]+)"|([^\s'"`:,()]+)""")
 _FRAME: Final = re.compile(r'^ *File "([^"\n]+)", line \d', re.MULTILINE)
@@ -96,6 +97,14 @@ def lacks_work(files: Ownership, error: str) -> bool:
     return any(files.is_asked_for(one) and not os.path.exists(files.folder / one) for one in names)
 
 
+def missing_key(files: Ownership, error: str) -> str:
+    """Returns the answer key that a judge's error reports as missing, or an empty string."""
+    for name in _names(error) if _NO_SUCH_FILE.search(error) else ():
+        if files.is_judges_key(name, _in_project(name, files)):
+            return name
+    return ""
+
+
 def _is_shown_code(name: str, files: Ownership) -> bool:
     """A sandbox cannot write to the project, so a frame there is the user's."""
     path = Path(name)
@@ -107,12 +116,16 @@ def _candidates(error: str, files: Ownership) -> Iterator[Path]:
         name = module[1].replace(".", "/")
         roots = {files.project, files.project / "src", *(f.parent for f in files.command_code[:1])}
         yield from (root / f"{name}{end}" for root in sorted(roots) for end in (".py", ""))
-        return
+    else:
+        yield from (_in_project(name, files) for name in _names(error))
+
+
+def _names(error: str) -> Iterator[str]:
     for found in _PATH.finditer(error):
         name = found[1] or found[2] or found[3].rstrip(".")
         # Take quoted text, and a bare word only if it has `.` or `/` or precedes a colon.
         if found[3] is None or re.search(r"[./]", name) or error.startswith(":", found.end()):
-            yield _in_project(name, files)
+            yield name
 
 
 def _in_project(name: str, files: Ownership) -> Path:

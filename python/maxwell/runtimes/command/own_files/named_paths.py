@@ -15,6 +15,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.inline_code import other_code_positions, script_positions
+from maxwell.config.tasks import VARIABLE_PREFIX
 from maxwell.runtimes.command.python_modules import cached_per_file, file_state, read_text
 from maxwell.runtimes.command.shell_commands import simple_commands
 
@@ -28,6 +29,13 @@ UNKNOWN: Final = re.compile(r"\$?\{[^{}]*\}|\$\w+|\*")
 """A placeholder, a variable, a field of a format or a wildcard."""
 FILE_NAME: Final = re.compile(r"(?<![\w./-])[\w./-]*\w\.[A-Za-z]\w{0,11}\b")
 """A path with an extension, as it may stand in a sentence."""
+_BASE: Final = re.compile(r"(\$\{0%/\*\}|\$\w+|\$\{\w+\}|\{[^{}]*\})/")
+_KEY_WORD: Final = r"(expected|ground[_-]?truth|answer[_-]?key)s?"
+_ANSWER_KEY: Final = re.compile(
+    rf"(?<![a-z]){_KEY_WORD}(?![a-z])[^/]*$|(^|[/.])(gold|golden|truth)(\.\w+)?$"
+    rf"|(^|/)({_KEY_WORD}|expected_\w+|gold|golden|truth)/[^/]+$",
+    re.IGNORECASE,
+)
 _PATH_LENGTH_MAX: Final = 255
 _DEPTH_MAX: Final = 8
 """The limit on scripts within scripts."""
@@ -202,6 +210,17 @@ def shape(path: str) -> str:
     ('*.txt', '*.txt')
     """
     return os.path.normpath(UNKNOWN.sub("*", path))
+
+
+def without_base(path: str) -> str:
+    """Drops a leading variable, which usually holds the script's directory, but not a column."""
+    found = _BASE.match(path)
+    return path[found.end() :] if found and VARIABLE_PREFIX not in found[1] else path
+
+
+def is_answer_key(path: str) -> bool:
+    """Returns whether the name of a file or of its directory says that it has right answers."""
+    return _ANSWER_KEY.search(path) is not None
 
 
 def _string(node: ast.AST) -> str:

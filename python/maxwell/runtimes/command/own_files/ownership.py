@@ -31,7 +31,14 @@ from maxwell.runtimes.command.own_files.file_sets import (
     outside,
     with_parents,
 )
-from maxwell.runtimes.command.own_files.named_paths import FILE_NAME, UNKNOWN, NamedPaths, shape
+from maxwell.runtimes.command.own_files.named_paths import (
+    FILE_NAME,
+    UNKNOWN,
+    NamedPaths,
+    is_answer_key,
+    shape,
+    without_base,
+)
 from maxwell.util.path_text import is_within, parents_of
 
 if TYPE_CHECKING:
@@ -136,6 +143,16 @@ class Ownership:
             return False
         return os.path.basename(name) not in self._given_names()
 
+    def is_judges_key(self, name: str, in_project: Path) -> bool:
+        """Returns whether a path is an answer key that the judge names for this task."""
+        if not is_answer_key(name) or self._is_work(in_project):
+            return False
+        path, read = Path(name), self.judge_paths.read
+        if path.stem in self._values and path.parent.name in map(os.path.normpath, read):
+            return True  # As in `os.path.join("expected", name + ".txt")`.
+        named = (one for spelled in read for one in self._filled(spelled, is_cut=False))
+        return any(f"/{path}".endswith(f"/{Path(one)}") or path == Path(one) for one in named)
+
     def _given_names(self) -> Iterator[str]:
         """Yields the names of the files in the project and in `--dir`, but not in any attempt."""
         ways = {self.folder, *self.folder.parents}
@@ -192,7 +209,7 @@ class Ownership:
         With `is_cut`, `expected/{id}.txt` gives `expected`. Otherwise, or without a directory, the
         unknown part is replaced with each of the task's values.
         """
-        name = re.sub(r"^(\$\{0%/\*\}|\$\w+|\$\{\w+\}|\{[^{}]*\})?/", _without_base, name)
+        name = without_base(name)
         if not UNKNOWN.search(name):
             yield name
         elif is_cut and (directory := os.path.dirname(shape(name).partition("*")[0])):
@@ -210,11 +227,6 @@ def tests_in(directory: Path) -> set[Path]:
     with suppress(OSError):
         return {directory / name for name in os.listdir(directory) if _TESTS.fullmatch(name)}
     return set()
-
-
-def _without_base(found: re.Match[str]) -> str:
-    """Drops a leading variable, which usually holds the script's directory, but not a column."""
-    return "" if found[1] and VARIABLE_PREFIX not in found[1] else found[0]
 
 
 def _in_real_directories(files: Sequence[Path]) -> Files:

@@ -1,0 +1,109 @@
+"""Finds the inputs of which each task has its own, such as `expected/{id}.txt`.
+
+Code spells such a path with a variable of its own, as in `f"expected/{name}.txt"`. That stands for
+the column that it mentions, or else for the task's ID.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from itertools import islice, product
+from typing import TYPE_CHECKING, Final
+
+from maxwell.batch.named_inputs import input_directories, input_size_bytes, may_be_input
+from maxwell.config.tasks import PLACEHOLDER, variable_name
+from maxwell.runtimes.command.own_files.named_paths import UNKNOWN, shape, without_base
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+    from pathlib import Path
+
+    from maxwell.config.tasks import TaskTemplate
+    from maxwell.runtimes.command.own_files.named_paths import NamedPaths
+
+type Rows = Callable[[], Iterable[Sequence[str]]]
+"""Reads a batch's list from its start."""
+type TaskPath = tuple[str, str]
+"""A directory, and a path from it that has placeholders."""
+
+_ROWS_MAX: Final = 20_000
+_TOTAL_BYTES_MAX: Final = 64 << 20
+"""The node reads all of the files when a run starts and ends."""
+_PROBED_ROWS_MAX: Final = 100
+_PROBES_MAX: Final = 5_000
+"""Every judged batch looks up its paths for its first rows, which takes up to about 50 ms."""
+
+
+def task_paths(
+    paths: NamedPaths, homes: Collection[Path], tasks: TaskTemplate, rows: Rows
+) -> frozenset[TaskPath]:
+    """Returns the paths at which one of the first rows has a file."""
+    if not tasks.columns:
+        return frozenset()
+    written = {*map(shape, paths.written)}
+    spelled = (one for name in paths.read for one in (name, without_base(name)))
+    names = {_with_placeholders(name, tasks) for name in spelled if UNKNOWN.search(name)}
+    names = {_from_base(name, tasks) for name in names if shape(name) not in written}
+    pairs = product(input_directories(paths, homes), sorted(filter(_is_like_path, names)))
+    rooted = {("/" if name[0] == "/" else one, name) for one, name in islice(pairs, _PROBES_MAX)}
+    if not (candidates := [*filter(_may_have_inputs, rooted)]):
+        return frozenset()
+    first = [*islice(rows(), min(_PROBED_ROWS_MAX, _PROBES_MAX // len(candidates)))]
+    return frozenset(
+        path
+        for path in candidates
+        if any(map(os.path.isfile, files_by_task(path, tasks, first).values()))
+    )
+
+
+def task_inputs(paths: Iterable[TaskPath], tasks: TaskTemplate, rows: Rows) -> Iterator[str]:
+    """Yields the absolute paths of the tasks' small files."""
+    files = (one for path in sorted(paths) for one in files_by_task(path, tasks, rows()).values())
+    total_bytes = 0
+    for file in dict.fromkeys(files):
+        if (size_bytes := input_size_bytes(file)) is not None:
+            if (total_bytes := total_bytes + size_bytes) > _TOTAL_BYTES_MAX:
+                return
+            yield file
+
+
+def files_by_task(
+    path: TaskPath, tasks: TaskTemplate, rows: Iterable[Sequence[str]]
+) -> dict[int, str]:
+    """Fills in a path for the index of each task, whether or not that file exists."""
+    directory, name = path
+    return {
+        index: os.path.normpath(os.path.join(directory, *tasks.fill([name], row)))
+        for index, row in enumerate(islice(rows, _ROWS_MAX), start=1)
+    }
+
+
+def _with_placeholders(name: str, tasks: TaskTemplate) -> str:
+    columns = {word: one for one in tasks.columns for word in (one, variable_name(one))}
+
+    def placeholder(unknown: re.Match[str]) -> str:
+        if unknown[0] == "*" or (PLACEHOLDER.fullmatch(unknown[0]) and tasks.is_in(unknown[0])):
+            return unknown[0]
+        mentioned = [columns[word] for word in re.findall(r"\w+", unknown[0]) if word in columns]
+        return f"{{{mentioned[-1] if mentioned else tasks.id_column or tasks.columns[0]}}}"
+
+    return UNKNOWN.sub(placeholder, name)
+
+
+def _from_base(name: str, tasks: TaskTemplate) -> str:
+    """A path can lead out of a task's own directory, as `../../expected/{id}.txt` does."""
+    return os.path.normpath(os.path.join(tasks.folder, name)) if name.startswith("../") else name
+
+
+def _is_like_path(name: str) -> bool:
+    """Leaves out most of the text that code formats. A whole path can come from a column."""
+    outline = shape(name)
+    return " " not in outline and (outline == "*" or "/" in outline or "." in outline)
+
+
+def _may_have_inputs(path: TaskPath) -> bool:
+    directory, name = path
+    fixed = os.path.join(directory, os.path.dirname(name.partition("{")[0]))
+    outline = shape(name).removesuffix(".out")  # Test cases often keep their keys in such files.
+    return may_be_input(directory, outline) and os.path.isdir(fixed)
