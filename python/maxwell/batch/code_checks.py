@@ -78,8 +78,10 @@ class CodeChange:
             code = code.with_judge(self._judge, replaces_verdicts=scored > 0)
         if found := self._found:
             agent = code.agent.with_new_inputs(found.agent).without(code.work)
+            code = replace(code, agent=agent)
             judge = code.judge and code.judge.with_new_inputs(found.judge).without(code.work)
-            code = replace(code, agent=agent, judge=judge)
+            if judge and judge != code.judge:
+                code = code.with_judge(judge, replaces_verdicts=False)
         if self._agent is None or not runs_command:
             return code
         changed = [*self._agent.changed_files(code.agent), *code.changed_env]

@@ -47,7 +47,7 @@ def task_paths(
     names = {_from_base(name, tasks) for name in names if shape(name) not in written}
     pairs = product(input_directories(paths, homes), sorted(filter(_is_like_path, names)))
     rooted = {("/" if name[0] == "/" else one, name) for one, name in islice(pairs, _PROBES_MAX)}
-    if not (candidates := [*filter(_may_have_inputs, rooted)]):
+    if not (candidates := [*filter(_has_directory, rooted)]):
         return frozenset()
     first = [*islice(rows(), min(_PROBED_ROWS_MAX, _PROBES_MAX // len(candidates)))]
     return frozenset(
@@ -58,8 +58,9 @@ def task_paths(
 
 
 def task_inputs(paths: Iterable[TaskPath], tasks: TaskTemplate, rows: Rows) -> Iterator[str]:
-    """Yields the absolute paths of the tasks' small files."""
-    files = (one for path in sorted(paths) for one in files_by_task(path, tasks, rows()).values())
+    """Yields the absolute paths of the tasks' small files, unless they are named like output."""
+    inputs = sorted(filter(_may_have_inputs, paths))
+    files = (one for path in inputs for one in files_by_task(path, tasks, rows()).values())
     total_bytes = 0
     for file in dict.fromkeys(files):
         if (size_bytes := input_size_bytes(file)) is not None:
@@ -102,8 +103,12 @@ def _is_like_path(name: str) -> bool:
     return " " not in outline and (outline == "*" or "/" in outline or "." in outline)
 
 
+def _has_directory(path: TaskPath) -> bool:
+    directory, name = path
+    return os.path.isdir(os.path.join(directory, os.path.dirname(name.partition("{")[0])))
+
+
 def _may_have_inputs(path: TaskPath) -> bool:
     directory, name = path
-    fixed = os.path.join(directory, os.path.dirname(name.partition("{")[0]))
     outline = shape(name).removesuffix(".out")  # Test cases often keep their keys in such files.
-    return may_be_input(directory, outline) and os.path.isdir(fixed)
+    return may_be_input(directory, outline)

@@ -124,3 +124,20 @@ def test_resume_judges_again_after_an_edit_of_a_rubric(project):
     project.write("rubric.txt", "b")
 
     assert column(project.rows(resume), "score") == ["unsolved", "solved"]
+
+
+def test_function_that_reads_a_key_for_each_task_gets_the_true_score(project):
+    project.write("expected/a.txt", "a")
+    first = project.rows("""
+        def judge(row, output):
+            with open(f"expected/{row['task']}.txt") as key:
+                return output == key.read()
+        run = maxwell.run_batch(lambda row: row["task"], list("ab"), judge=judge, out="out")
+    """)
+    assert column(first, "score") == ["solved", "unscored"]
+    resume = 'run = maxwell.open_run("out").resume()'
+    project.write("expected/b.txt", "b")
+    assert column(project.rows(resume), "score") == ["solved", "solved"]
+    project.write("expected/a.txt", "c")
+
+    assert column(project.rows(resume), "score") == ["unsolved", "solved"]

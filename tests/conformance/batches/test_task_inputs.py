@@ -1,10 +1,12 @@
 """The files of which each task has its own, such as `expected/{id}.txt`."""
 
 import shutil
+import sys
 from pathlib import Path
 
 import pytest
 
+from support.conformance.deployment import cli
 from support.conformance.edited_project import AGENT, JUDGE, project, run
 from support.vm_files import write_tree
 
@@ -223,3 +225,93 @@ def test_missing_file_that_is_no_key_of_the_judge_is_a_wrong_answer(run, task, c
     run.start("--judge", command, "--", "printf", "%s%.0s", answer, "{task}")
 
     assert run.scores() == ["unsolved"]
+
+
+@pytest.fixture(params=["command", "script", "tests"])
+def reader(request, run):
+    """A judge of `results/{id}.txt`, which t4 fails, and a command that writes that file."""
+    write_files("refs")
+    Path("results").mkdir()
+    Path("judge.sh").write_text("cmp -s results/$MAXWELL_TASK_ID.txt refs/$MAXWELL_TASK_ID.txt")
+    key = "open(f'refs/{name}.txt').read()"
+    test = "def test():\n    name = 'ID'\n    assert open('results/ID.txt').read() == " + key
+    write_tree(Path("tests"), {f"test_{name}.py": test.replace("ID", name) for name in IDS})
+    Path("agent.sh").write_text("echo $1 >> ran; echo 42 > $2")
+    judge = {
+        "command": "cmp -s results/{id}.txt refs/{id}.txt",
+        "script": "sh judge.sh",
+        "tests": f"{sys.executable} -B -m pytest -q tests/test_{{id}}.py",
+    }[request.param]
+    return ("--judge", judge, "--", "sh", "agent.sh", "{id}", "results/{id}.txt")
+
+
+def test_second_batch_is_not_judged_on_the_outputs_of_the_first(run, reader):
+    run.start(*reader)
+    assert run.scores() == THREE_OF_FOUR
+
+    refused = cli("run", "--tasks=tasks.csv", *reader)
+
+    assert (refused.code, "an earlier batch's work" in refused.err) == (2, True)
+
+
+def test_attempt_whose_output_is_gone_is_repeated_for_a_new_judge(run, reader):
+    run.start(*reader)
+    Path("results/t1.txt").unlink()
+    Path("refs/t4.txt").write_text("42\n")
+
+    run.again("resume", *reader[:2])
+
+    assert run.scores() == ["unscored", "solved", "solved", "solved"]
+    run.again("resume")
+    assert (run.scores(), run.ran()) == (["solved"] * 4, ["t1", *IDS])
+
+
+def test_deleted_output_that_the_judge_does_not_read_costs_nothing(run):
+    Path("logs").mkdir()
+    run.start(*JUDGE, "--", "sh", "-c", "echo {id} >> ran; echo 42 | tee $0", "logs/{id}.txt")
+    shutil.rmtree("logs")
+
+    run.again("resume", *JUDGE)
+
+    assert (run.scores(), run.ran()) == (["solved"] * 4, IDS)
+
+
+def test_command_that_crashes_when_keys_go_missing_is_repeated(run):
+    write_files("refs")
+    Path("on-t2").write_text("mv refs stashed; rm on-t2; kill $PPID")
+    run.start("--parallel=1", "--judge", "cmp -s - refs/{id}.txt", *AGENT)
+    Path("stashed").rename("refs")
+
+    run.again("resume")
+    run.again("resume")
+
+    assert run.scores() == THREE_OF_FOUR
+
+
+@pytest.mark.parametrize(
+    "command", ["diff - refs/{id}.txt", f"{sys.executable} -m pytest -q refs/test_{{id}}.py"]
+)
+def test_judge_that_lacks_a_file_which_other_tasks_have_gives_no_verdict(run, command):
+    write_files("refs")
+    write_tree(Path("refs"), {f"test_{n}.py": f"def test(): assert {n != 't4'}" for n in IDS})
+    Path("aside").mkdir()
+    for file in Path("refs").glob("*t2.*"):
+        file.move_into("aside")
+
+    run.start("--judge", command, *AGENT)
+
+    assert run.scores() == ["solved", "unscored", "solved", "unsolved"]
+    shutil.copytree("aside", "refs", dirs_exist_ok=True)
+    run.again("resume")
+    assert (run.scores(), run.ran()) == (THREE_OF_FOUR, IDS)
+
+
+def test_keys_that_appear_after_the_first_run_are_tracked(run):
+    run.start("--judge", "diff - expected/{id}.txt", *AGENT)
+    write_files("expected")
+    run.again("resume")
+    Path("expected/t4.txt").write_text("42\n")
+
+    run.again("resume")
+
+    assert (run.scores(), run.ran()) == (["solved"] * 4, IDS)

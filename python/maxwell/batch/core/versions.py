@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 type Digests = dict[str, str]
 """The SHA-256 of files by their absolute paths, with a command's own script first."""
+type Outputs = dict[int, tuple[str, ...]]
+"""The paths of the files that tasks have left in a shared directory, by their indexes."""
 ENV_FILE: Final = ".env"
 """Code may load its model from this file, so it is tracked too. Its digest is never published."""
 _FILES_SHOWN: Final = 20
@@ -43,7 +45,7 @@ class Code(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         function_sha256: that of the function that it runs, if any.
         inputs: its prompts and other data; see `named_inputs`. Only the prompts count in the
             `version`, which is published. One that has gone missing has an empty digest.
-        task_paths: where each task has one of the `inputs`.
+        task_paths: where each task has one of the `inputs`, or an output.
     """
 
     command_sha256: str = ""
@@ -131,6 +133,7 @@ class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
     judge: Code | None = None
     versions: BatchCode = BatchCode()
     work: frozenset[str] = frozenset()
+    outputs: Outputs = {}
     rewritten: frozenset[str] = frozenset()
     changed_env: tuple[str, ...] = ()
 

@@ -12,6 +12,7 @@ Unless attempts have their own directories, these are refused if jobs write what
 
 from __future__ import annotations
 
+import fnmatch
 import glob
 import os
 import re
@@ -29,7 +30,13 @@ from maxwell.config.variants import changing_names
 from maxwell.errors import ConfigError
 from maxwell.records.run_marks import hide_from_git
 from maxwell.runtimes.command.judge_only import real
-from maxwell.runtimes.command.own_files.named_paths import FILE_NAME, UNKNOWN, NamedPaths, shape
+from maxwell.runtimes.command.own_files.named_paths import (
+    FILE_NAME,
+    UNKNOWN,
+    NamedPaths,
+    is_answer_key,
+    shape,
+)
 from maxwell.runtimes.command.own_files.ownership import Ownership
 from maxwell.runtimes.command.python_modules import read_text
 
@@ -106,11 +113,11 @@ def _overwritten_file(files: Ownership) -> str:
     return min((n for n in shared if not (UNKNOWN.search(n) or n.startswith("/dev/"))), default="")
 
 
-def check_no_earlier_work(job: ProcessConfig, tasks: TaskTemplate) -> None:
+def check_no_earlier_work(job: ProcessConfig, tasks: TaskTemplate, row: Sequence[str]) -> None:
     """Refuses a new batch whose judge would find an earlier batch's work in a shared directory.
 
     Such work looks like an input. So each batch notes the paths, with a task's value in them, that
-    its judge reads and that do not exist yet.
+    its judge reads and that do not exist yet. Any `row` shows what the judge's scripts read.
 
     Raises:
         ConfigError: MX1015.
@@ -120,9 +127,8 @@ def check_no_earlier_work(job: ProcessConfig, tasks: TaskTemplate) -> None:
     files = _template_files(job, tasks)
     notes = files.folder / RECORDS_DIR / _WORK_FILE
     known = read_text(notes).splitlines()
-    command = NamedPaths(files.judge_command)
-    for name in sorted(command.read - command.written):
-        if VARIABLE_PREFIX not in name or not _is_file(name, command) or shape(name) == "*":
+    for name in sorted({*_judged_paths(files, _files_of_row(job, tasks, row))}):
+        if shape(name) == "*" or is_answer_key(name):
             continue
         if not _exists(name, files):
             known.append(shape(name))
@@ -139,10 +145,28 @@ def check_no_earlier_work(job: ProcessConfig, tasks: TaskTemplate) -> None:
             )
 
 
+def _judged_paths(files: Ownership, of_row: Ownership) -> Iterator[str]:
+    """Yields the paths of each task that the judge's command names, or its scripts and the job."""
+    command = NamedPaths(files.judge_command)
+    names = command.read - command.written
+    yield from (name for name in names if VARIABLE_PREFIX in name and _is_file(name, command))
+    read = [*map(shape, of_row.judge_paths.read - of_row.judge_paths.written)]
+    for name in filter(UNKNOWN.search, files.command_paths.read | files.command_paths.written):
+        if (
+            not UNKNOWN.match(name)
+            and _is_file(name, command)
+            and fnmatch.filter(read, shape(name))
+        ):
+            yield name
+
+
 def _template_files(job: ProcessConfig, tasks: TaskTemplate) -> Ownership:
     """Returns the paths that any task names, with `{column}` in place of each of its values."""
-    env = tasks.environment(dict(job.env), [f"{{{column}}}" for column in tasks.columns])
-    return Ownership(replace(job, env=tuple(env.items())))
+    return _files_of_row(job, tasks, [f"{{{column}}}" for column in tasks.columns])
+
+
+def _files_of_row(job: ProcessConfig, tasks: TaskTemplate, row: Sequence[str]) -> Ownership:
+    return Ownership(replace(job, env=tuple(tasks.environment(dict(job.env), row).items())))
 
 
 def _is_file(name: str, command: NamedPaths) -> bool:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, cast
 from maxwell.batch.functions.own_modules import is_library_path
 from maxwell.batch.functions.pickling import variables_of
 from maxwell.records.function_command import FunctionSources
-from maxwell.runtimes.command.own_files.named_paths import paths_of_code
+from maxwell.runtimes.command.own_files.named_paths import UNKNOWN, paths_of_code
 from maxwell.runtimes.command.own_files.ownership import TEST_RUNNER
 
 if TYPE_CHECKING:
@@ -39,11 +39,21 @@ def sources_of(
     runners = TEST_RUNNER.findall(" ".join([*strings, *words]))
     scripts = {os.path.abspath(function.__code__.co_filename) for function in functions}
     files = {*map(str, module_files), *filter(os.path.isfile, scripts)}
+    own = sorted(file for file in files if file.isprintable() and not is_library_path(file))
+    strings |= {*_formatted([Path(file) for file in own if file in scripts], strings)}
+    paths = (one for one in strings if _PATH.fullmatch(UNKNOWN.sub("_", one)))
     return FunctionSources(
-        files=sorted(file for file in files if file.isprintable() and not is_library_path(file)),
+        files=own,
         libraries=sorted({name.partition(".")[0] for name in libraries}),
-        strings=sorted({*filter(_PATH.fullmatch, strings), *runners}),
+        strings=sorted({*paths, *runners}),
     )
+
+
+def _formatted(scripts: Sequence[Path], constants: set[str]) -> Iterator[str]:
+    """Yields the f-strings of the functions, whose compiled code has only their fixed parts."""
+    for text in paths_of_code(scripts).read:
+        if (parts := {*UNKNOWN.split(text)} - {""}) and parts <= constants:
+            yield text
 
 
 def _values(function: FunctionType) -> list[object]:

@@ -50,7 +50,7 @@ from maxwell.records.api.models import Submission
 from maxwell.units import PPM, parse_cost_microusd, parse_daily_cost_microusd, parse_energy_uj
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from starlette.requests import Request
 
@@ -155,7 +155,7 @@ async def read_submission(body: Submission, uploads: UploadStore) -> Submit:
         request = await asyncio.to_thread(_with_earlier_runs, request, tasks)
     if any(process.judge for process in request.processes) and not body.is_retry:
         # The engine checks a retry, because it has the tasks.
-        request = await asyncio.to_thread(_with_checked_judges, request, tasks)
+        request = await asyncio.to_thread(_with_checked_judges, request, tasks, rows)
     if not (tasks or body.is_retry) and any(process.escalate for process in request.processes):
         raise ConfigError("escalate: requires tasks", code="MX1009", hint="pass --tasks FILE")
     if not any(process.is_template for process in request.processes):  # It has no batch.
@@ -194,14 +194,16 @@ def _with_earlier_runs(request: Submit, tasks: TaskTemplate | None) -> Submit:
     return replace(request, processes=tuple(jobs))
 
 
-def _with_checked_judges(request: Submit, tasks: TaskTemplate | None) -> Submit:
+def _with_checked_judges(
+    request: Submit, tasks: TaskTemplate | None, rows: Sequence[Sequence[str]]
+) -> Submit:
     from maxwell.batch.directories.shared_files import check_no_earlier_work
     from maxwell.batch.judged_submission import check_judged_job
 
     jobs = (process for process in request.processes if process.index <= 1)  # One copy of each.
     found = [text for job in jobs for text in check_judged_job(job, tasks)]
     if tasks is not None:
-        check_no_earlier_work(request.processes[0], tasks)
+        check_no_earlier_work(request.processes[0], tasks, rows[0])
     return replace(request, warnings=(*request.warnings, *dict.fromkeys(found)))
 
 

@@ -2,45 +2,35 @@
 
 An edit of the agent or of the judge stops the batch, unless the judge has not been used yet. But
 jobs that share a directory may write files that look like code. Such a file is recorded as their
-*work*, and is no longer watched.
-
-Nothing shows who has written an input. So any that changes during a run is work too, unless the
-jobs cannot write it, or it has outlasted an attempt, no task names it, and it is a prompt, a
-rubric, an answer key, a settings file or gone. A file of the judge that is gone need not have
-outlasted one.
-
-An input of which each task has its own is checked only around that task. A change is an edit if
-it precedes the task, or if the file of a waiting task has changed too. Once one such file is work,
-so are those of the other tasks.
+*work*, and is no longer watched. `InputWatch` decides the same for prompts and other inputs.
 """
 
 from __future__ import annotations
 
-import os
-import re
-from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
 from maxwell.batch.code_digests import file_digest, found_code
 from maxwell.batch.core.fair_chance import had_fair_chance
-from maxwell.batch.core.versions import describe_files, is_env_file
-from maxwell.batch.named_inputs import is_prompt, is_settings
-from maxwell.batch.task_inputs import files_by_task
-from maxwell.config.tasks import VARIABLE_PREFIX
+from maxwell.batch.core.versions import describe_files
+from maxwell.node.services.batches.file_mentions import is_work
+from maxwell.node.services.batches.input_watch import (
+    InputWatch,
+    scored_count,
+    shares_directory,
+    state_of,
+)
+from maxwell.node.services.batches.task_outputs import found_outputs, lost_output
 from maxwell.records.exit_causes import Cancellation
-from maxwell.runtimes.command.judge_only import without_judge_columns
-from maxwell.runtimes.command.own_files.named_paths import is_answer_key
-from maxwell.runtimes.command.python_modules import read_text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable
 
     from maxwell.batch.core.batch import Batch
     from maxwell.batch.core.versions import Code, Digests, TrackedCode
     from maxwell.batch.task_inputs import Rows
-    from maxwell.config import JobRequest, ProcessConfig
+    from maxwell.config import ProcessConfig
     from maxwell.records.api.models import Process
     from maxwell.util.clock import Clock
 
@@ -78,19 +68,9 @@ class CodeWatch:
         """The tasks whose command has ended, and whose judge has not."""
         self._judge_edit = ""
         """Why no further verdict of this run counts, even if the edit is reverted."""
-        self._input_states = {path: _state(path) for one in self._programs for path in one.inputs}
-        """Unlike a digest, a state also shows that a job has written the same contents again."""
-        self._asked_for: set[str] = set()
-        """The inputs that a started task names, and that may therefore be its answer."""
-        tasks = core.template.tasks
-        paths = {path for one in self._programs for path in one.task_paths}
-        self._task_files = [files_by_task(path, tasks, rows()) for path in paths] if tasks else []
-        per_task = {path for files in self._task_files for path in files.values()}
-        self._shared = [path for path in self._input_states if path not in per_task]
-        self._started: set[str] = set()
-        """The own inputs of the tasks that have started."""
-        self._edited: set[str] = set()
-        """Those that someone else has changed. They are then checked around every job."""
+        self._inputs = InputWatch(core, rows)
+        self._outputs = dict(core.template.code.outputs) if core.template.code else {}
+        """Those of earlier runs, for the tasks whose command has not run again."""
 
     def allows_start(self) -> bool:
         """Cancels the queued tasks and returns False if the next job would run edited code."""
@@ -104,16 +84,14 @@ class CodeWatch:
         return not reason
 
     def note_task(self, job: ProcessConfig) -> None:
-        """Notes the inputs of a job that is about to start, before it can change them."""
-        own = self._own_inputs(job)
-        # An earlier attempt may have written them just before a crash of the node.
-        if own and not self._core.result(job.index).history:
-            for path in own - self._started:
-                known = {one.inputs.get(path) for one in self._programs}
-                if known.isdisjoint(("", self._digest(path))):
-                    self._edited.add(path)
-        self._started |= own
-        self._note_asked_for(job)
+        """Notes the files of a job that is about to start."""
+        self._inputs.note_task(job, self._digest)
+        if job.index in self._outputs and self._has_run_command(job):
+            del self._outputs[job.index]
+
+    def lost_output(self, job: ProcessConfig) -> str:
+        """Returns the name of a file without which a job cannot judge an earlier attempt."""
+        return lost_output(self._outputs, job)
 
     def before_judge(self, job: ProcessConfig) -> None:
         """Checks for edits that a job's command may have seen or made, before its judge starts."""
@@ -125,8 +103,8 @@ class CodeWatch:
     def checked_exit(self, job: ProcessConfig, exited: Process) -> Process:
         """Returns a job's final status, without any verdict that an edit has spoiled.
 
-        An edited judge also stops the batch. A failure while a file of the agent is missing is a
-        setback, so the attempt is repeated.
+        An edited judge also stops the batch. A failure of the command while a tracked file is
+        missing is a setback, so the attempt is repeated.
         """
         self._note_written_inputs(job)
         # A judge may have outlasted a restart of the node, which empties `_judging`.
@@ -135,21 +113,27 @@ class CodeWatch:
             self._note_agent_version(job)
         self._check_judge(job)
         self._judging.discard(job.index)
-        if exited.exit_code != 0 and not all(self._seen_edits(job).values()):
+        if self._may_have_lacked_file(job, exited):
             exited = replace(exited, setback="lost_file")
-        if not (self._judge_edit and exited.judging and exited.judging.has_verdict):
+        if not (judging := exited.judging) or not judging.has_verdict:
             return exited
-        self._stop(self._judge_edit)
-        judging = exited.judging.without_verdict()
-        return replace(
-            exited, judging=judging, cause="judge_failed", reason=self._judge_edit, exit_code=1
-        )
+        if reason := self._judge_edit:
+            self._stop(reason)
+        elif name := self._inputs.reported_missing(job, judging.output):
+            reason = f"its judge cannot find {name}"
+        else:
+            return exited
+        judging = judging.without_verdict()
+        return replace(exited, judging=judging, cause="judge_failed", reason=reason, exit_code=1)
 
     def before_close(self) -> None:
-        """Marks as work the files that have appeared where unchanged code looks for them."""
+        """Marks as work the files that have appeared where unchanged code looks for them.
+
+        Also records each task's outputs.
+        """
         self._note_written_inputs()
         template = self._core.template
-        if (code := template.code) is None or not (self._shares_directory or code.judge):
+        if (code := template.code) is None or not (shares_directory(self._core) or code.judge):
             return
         if (found := found_code(template.config, template.tasks, self._rows)) is None:
             return
@@ -157,18 +141,14 @@ class CodeWatch:
         for old, new in ((code.agent, found.agent), (code.judge, found.judge)):
             if old and new and old.files.items() <= new.files.items():
                 work |= new.inputs.keys() - old.inputs.keys()
-                work |= new.files.keys() - old.files.keys() if self._shares_directory else set()
-        self._update(code.with_work(work))
-
-    @property
-    def _programs(self) -> list[Code]:
-        code = self._core.template.code
-        return [*filter(None, (code.agent, code.judge))] if code else []
-
-    @property
-    def _shares_directory(self) -> bool:
-        tasks = self._core.template.tasks
-        return not ((tasks and tasks.folder) or self._core.config.attempts_folder)
+                work |= (
+                    new.files.keys() - old.files.keys() if shares_directory(self._core) else set()
+                )
+        code = code.with_work(work)
+        if shares_directory(self._core) and template.tasks:
+            outputs = found_outputs(found, code, template.tasks, self._rows)
+            code = replace(code, outputs=outputs | self._outputs)
+        self._update(code)
 
     @property
     def _is_judge_unused(self) -> bool:
@@ -182,71 +162,31 @@ class CodeWatch:
         """Records an edit of the agent as a version, as the job's answer may have come from it."""
         if (edits := self._seen_edits(job)) and (code := self._core.template.code):
             agent = code.agent.with_edits(edits)
-            self._update(code.with_unplanned_agent(agent, self._scored()))
+            self._update(code.with_unplanned_agent(agent, scored_count(self._core)))
 
     def _seen_edits(self, job: ProcessConfig) -> Digests:
         """Returns the edits of the agent, unless the job has only run a judge."""
-        return self._agent_edits() if self._core.result(job.index).judged_next is None else {}
+        return self._agent_edits() if self._has_run_command(job) else {}
+
+    def _has_run_command(self, job: ProcessConfig) -> bool:
+        return self._core.result(job.index).judged_next is None
+
+    def _may_have_lacked_file(self, job: ProcessConfig, exited: Process) -> bool:
+        """Whatever has removed a file of the judge, such as `git stash`, may have taken more."""
+        if exited.exit_code != 0 and not all(self._seen_edits(job).values()):
+            return True
+        has_crashed = exited.judging and exited.judging.command.exit_code != 0
+        if not (has_crashed and self._judge_edit and self._has_run_command(job)):
+            return False
+        return not all(map(state_of, self._inputs.watched()))
 
     def _agent_edits(self) -> Digests:
         code = self._core.template.code
         return {} if code is None else self._edits(code.agent, None)
 
     def _note_written_inputs(self, job: ProcessConfig | None = None) -> None:
-        """Records the inputs that have changed in this run as work, if jobs may have done that."""
-        code = self._core.template.code
-        own = self._own_inputs(job) if job else set[str]()
-        changed = {*filter(self._has_changed, self._tracked(self._shared) | own)}
-        if code is None or not changed:
-            return
-        if job is not None:  # It may have outlasted a restart of the node.
-            self._note_asked_for(job)
-        work = {path for path in changed if not self._is_only_read(path, code, job)}
-        for files in self._task_files:
-            if job and files.get(job.index) in work:
-                siblings = self._tracked(files.values())
-                is_edit = any(map(self._has_changed, siblings - self._started))
-                work = work - siblings if is_edit else work | (siblings - self._edited)
-        self._edited |= (changed & own) - work
-        self._update(code.with_work(work))
-
-    def _note_asked_for(self, job: ProcessConfig) -> None:
-        if self._shares_directory:
-            inputs = self._tracked(self._shared) | self._own_inputs(job)
-            values = _task_values(job)
-            self._asked_for.update(path for path in inputs if _is_named(path, values))
-
-    def _own_inputs(self, job: ProcessConfig) -> set[str]:
-        return self._tracked(files.get(job.index, "") for files in self._task_files)
-
-    def _tracked(self, paths: Iterable[str]) -> set[str]:
-        """Returns those of `paths` that are inputs, and have not turned out to be work."""
-        programs = self._programs
-        return {path for path in paths if any(path in one.inputs for one in programs)}
-
-    def _has_changed(self, path: str) -> bool:
-        return _state(path) != self._input_states.get(path)
-
-    def _is_only_read(self, path: str, code: TrackedCode, job: ProcessConfig | None) -> bool:
-        """Returns whether the jobs do not write an input, so that any change is an edit."""
-        config, cursor = job or self._core.config, self._core.cursor
-        if path in self._edited or _is_out_of_reach(path, config):
-            return True
-        # Settings can also be a task's answer, which an attempt that has crashed did not write.
-        causes = cursor.scores.unsolved.causes if cursor.scores else {}
-        has_answer = bool(cursor.succeeded) or "wrong_answer" in causes
-        is_gone = not _state(path)
-        is_named_as_input = is_prompt(path) or is_answer_key(path)
-        is_likely_edit = is_gone or is_named_as_input or (is_settings(path) and has_answer)
-        if path in self._asked_for or not is_likely_edit:
-            return False
-        if path in code.agent.inputs:
-            planned = [one for one in code.versions.agents if not one.is_unplanned]
-            return self._scored() > planned[-1].scored_before
-        texts = [*code.agent.files, *(one for one in self._shared if one in code.agent.inputs)]
-        if self._shares_directory and _is_told(path, config, texts):
-            return False
-        return bool(cursor.has_judge_finished) or is_gone
+        if (code := self._core.template.code) and (work := self._inputs.new_work(code, job)):
+            self._update(code.with_work(work))
 
     def _check_judge(self, job: ProcessConfig | None) -> None:
         """Accepts an edited judge if it is unused and no file is gone; else sets `_judge_edit`."""
@@ -270,19 +210,19 @@ class CodeWatch:
         edits = {path: digest for path, digest in digests if digest != tracked.files[path]}
         code = self._core.template.code
         assert code is not None, "BUG: the code is gone"
-        for path in filter(tracked.inputs.get, (*self._shared, *sorted(self._edited))):
+        for path in filter(tracked.inputs.get, self._inputs.watched()):
             digest = self._digest(path)
-            if digest != tracked.inputs[path] and self._is_only_read(path, code, job):
+            if digest != tracked.inputs[path] and self._inputs.is_only_read(path, code, job):
                 edits[path] = digest
-        if not (edits and self._shares_directory):
+        if not (edits and shares_directory(self._core)):
             return edits
         files = edits.keys() & tracked.files.keys()
-        work = [path for path in files if _is_work(path, code, job or self._core.config)]
+        work = [path for path in files if is_work(path, code, job or self._core.config)]
         self._update(code.with_work(work))
         return {path: digest for path, digest in edits.items() if path not in work}
 
     def _digest(self, path: str) -> str:
-        if not (state := _state(path)):
+        if not (state := state_of(path)):
             return ""
         now_s = since_s = self._clock.monotonic_s()
         if (known := self._readings.get(path)) is not None and known.state == state:
@@ -293,10 +233,6 @@ class CodeWatch:
         self._readings[path] = _Reading(digest, state, since_s, now_s > since_s + _TIMESTAMP_STEP_S)
         return digest
 
-    def _scored(self) -> int:
-        cursor = self._core.cursor
-        return cursor.succeeded + (cursor.scores.unsolved.count if cursor.scores else 0)
-
     def _update(self, code: TrackedCode) -> None:
         if code != self._core.template.code:
             self._core.template = replace(self._core.template, code=code)
@@ -305,64 +241,3 @@ class CodeWatch:
     def _stop(self, reason: str) -> None:
         if self._core.cursor.cancellation is None:
             self._core.cursor.cancel(Cancellation("finished", reason, "run_ended"))
-
-
-def _state(path: str) -> tuple[int, ...]:
-    """Returns what any write to a file changes; empty if the file is missing."""
-    try:
-        status = os.stat(path)
-    except OSError:
-        return ()
-    return (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
-
-
-def _is_out_of_reach(path: str, job: JobRequest) -> bool:
-    """An attempt with its own sandboxed directory can write only that and its `--dir`."""
-    file = Path(path).resolve()
-    writable = (entry.host.resolve() for entry in job.dirs if not entry.read_only)
-    return job.attempts_folder is not None and not any(map(file.is_relative_to, writable))
-
-
-def _is_work(path: str, code: TrackedCode, job: ProcessConfig) -> bool:
-    """Returns whether a file that has changed is one that the jobs could have been told to write.
-
-    Nothing shows which process wrote it, so this looks for its name. In another tracked Python
-    file, the name must end a string, as in `open("out/solution.py")`: an import would not spell it.
-    For a file of the judge, a mention in the command, a task's values or the agent's non-Python
-    files also counts, as does a change before the first verdict (`code.rewritten`).
-    """
-    if is_env_file(path):
-        return False
-    name = _name_pattern(path)
-    files = {*code.agent.files, *(code.judge.files if code.judge else ())} - {path}
-    sources = (read_text(Path(file)) for file in files if file.endswith(".py"))
-    if any(re.search(rf"""["'/]{name}["'](?!"|')""", source) for source in sources):
-        return True
-    if path in code.agent.files:
-        return False
-    others = (file for file in code.agent.files if not file.endswith(".py"))
-    return path in code.rewritten or _is_told(path, job, others)
-
-
-def _is_told(path: str, job: ProcessConfig, files: Iterable[str]) -> bool:
-    """Returns whether a job's command, its task's values or one of `files` mentions a file."""
-    texts = [*job.command, *_task_values(job), *(read_text(Path(file)) for file in files)]
-    return _is_named(path, texts)
-
-
-def _task_values(job: ProcessConfig) -> list[str]:
-    """Returns the values that a job's command gets."""
-    env = without_judge_columns(job).env
-    return [value for key, value in env if key.startswith(VARIABLE_PREFIX)]
-
-
-def _is_named(path: str, texts: Iterable[str]) -> bool:
-    """`inputs/t1.txt` does not name `keys/t1.txt`."""
-    name = os.path.basename(path)  # A plain search is much faster in a long task.
-    directory = re.escape(os.path.basename(os.path.dirname(path)))
-    pattern = rf"(\b{directory}/|\$\w+/|(?<!\w/)){_name_pattern(path)}\b"
-    return any(name in text and re.search(pattern, text) for text in texts)
-
-
-def _name_pattern(path: str) -> str:
-    return rf"(?<![\w.-]){re.escape(os.path.basename(path))}"

@@ -228,6 +228,8 @@ class LocalStarts:
         if (judged := batch.core.result(index).judged_next) is not None:
             if (kept := self._find_kept(config.name, judged)) is None:
                 return Loss(OUTPUT_GONE)
+            if name := self._registry.watch(batch).lost_output(config):
+                return Loss(f"its file {name} is gone")
             config = with_remaining_limits(config, kept)
         folder = self._registry.directories.enter(batch.core, index)
         if isinstance(folder, Loss):

@@ -25,7 +25,7 @@ _ABSENCE: Final = re.compile(
     r"(?i)no such file|not ?found|does not exist|cannot (open|find)|can't open|no .{0,40} found"
     r"|no module named|ENOENT"
 )
-_NO_SUCH_FILE: Final = re.compile(r"No such file|ENOENT|file or directory not found")
+NO_SUCH_FILE: Final = re.compile(r"No such file|ENOENT|file or directory not found")
 _MODULE: Final = re.compile(r"No module named '?([\w.]+)")
 _PATH: Final = re.compile(r"""(?<!\w)'([^']+)'|"([^"]+)"|([^\s'"`:,()]+)""")
 _FRAME: Final = re.compile(r'^ *File "([^"\n]+)", line \d', re.MULTILINE)
@@ -99,7 +99,7 @@ def lacks_work(files: Ownership, error: str) -> bool:
 
 def missing_key(files: Ownership, error: str) -> str:
     """Returns the answer key that a judge's error reports as missing, or an empty string."""
-    for name in _names(error) if _NO_SUCH_FILE.search(error) else ():
+    for name in _names(error) if NO_SUCH_FILE.search(error) else ():
         if files.is_judges_key(name, _in_project(name, files)):
             return name
     return ""

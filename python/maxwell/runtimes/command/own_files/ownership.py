@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.config.shell_quoting import with_variables
 from maxwell.config.tasks import VARIABLE_PREFIX
+from maxwell.records.function_command import function_of
 from maxwell.runtimes.command.confine.env_secret_masking import DIRECTORIES_MAX
 from maxwell.runtimes.command.judge_only import real, without_judge_columns
 from maxwell.runtimes.command.named_code import named_code
@@ -145,9 +146,13 @@ class Ownership:
 
     def is_judges_key(self, name: str, in_project: Path) -> bool:
         """Returns whether a path is an answer key that the judge names for this task."""
-        if not is_answer_key(name) or self._is_work(in_project):
-            return False
-        path, read = Path(name), self.judge_paths.read
+        is_key = is_answer_key(name) and not self._is_work(in_project)
+        return is_key and self.is_named_by_judge(Path(name))
+
+    def is_named_by_judge(self, path: Path) -> bool:
+        """Returns whether the judge spells a path, or its end, for this task."""
+        function = function_of(self.job.judge)
+        read = function.sources().strings if function else self.judge_paths.read
         if path.stem in self._values and path.parent.name in map(os.path.normpath, read):
             return True  # As in `os.path.join("expected", name + ".txt")`.
         named = (one for spelled in read for one in self._filled(spelled, is_cut=False))
