@@ -25,12 +25,12 @@ from maxwell.batch.core.versions import ENV_FILE, Code, FoundCode, is_env_file
 from maxwell.batch.loaded_settings import loads_settings, paths_of_function, settings_in
 from maxwell.batch.named_inputs import named_inputs
 from maxwell.batch.submission import without_secrets
-from maxwell.batch.task_inputs import task_inputs, task_paths
+from maxwell.batch.task_inputs import is_in_task_directory, task_inputs, task_paths
 from maxwell.config.tasks import TaskTemplate
 from maxwell.config.variants import variants
 from maxwell.records.function_command import function_of
 from maxwell.runtimes.command.named_code import named_code
-from maxwell.runtimes.command.own_files.named_paths import NamedPaths, paths_of_code
+from maxwell.runtimes.command.own_files.named_paths import UNKNOWN, NamedPaths, paths_of_code
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -66,8 +66,9 @@ def found_code(
         if (rows := watched_rows) is not None:
             paths = _agent_paths(config, tasks)
             agent = _with_inputs(agent, paths, config.command, config, tasks, rows)
-            paths = NamedPaths(["sh", "-c", config.judge])
-            judge = _with_inputs(judge, paths, config.judge, as_judge, tasks, rows)
+            judge_paths = NamedPaths(["sh", "-c", config.judge])
+            judge_paths.written.update(filter(UNKNOWN.search, paths.written))  # The tasks' work.
+            judge = _with_inputs(judge, judge_paths, config.judge, as_judge, tasks, rows)
     return FoundCode(agent=agent, judge=judge, variant_files=variant_files)
 
 
@@ -137,7 +138,10 @@ def _with_inputs(
     tasks: TaskTemplate,
     rows: Rows,
 ) -> Code:
-    """Adds the inputs that `paths` or the code name, apart from the task list."""
+    """Adds the inputs that `paths` or the code name, apart from the task list.
+
+    `paths` gains those of the code.
+    """
     if function := function_of(given):
         sources = function.sources()
         files = [*map(Path, sources.files)]
@@ -149,8 +153,10 @@ def _with_inputs(
     homes = {*filter(None, folders), *(file.parent for file in files)}
     others = {*code.files, *config.judge_only_files}
     shared = (one for one in named_inputs(paths, homes) if os.path.realpath(one) not in others)
-    per_task = task_paths(paths, homes, tasks, rows)
-    inputs = (one for one in (*shared, *task_inputs(per_task, tasks, rows)) if one not in others)
+    base, found = config.folder or Path("/"), task_paths(paths, homes, tasks, rows)
+    per_task = frozenset(one for one in found if not is_in_task_directory(one, base, tasks))
+    own = task_inputs(per_task, paths.written, tasks, rows)
+    inputs = (one for one in (*shared, *own) if one not in others)
     return replace(code, inputs=_digests(inputs), task_paths=per_task)
 
 

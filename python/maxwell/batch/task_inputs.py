@@ -13,7 +13,12 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.batch.named_inputs import input_directories, input_size_bytes, may_be_input
 from maxwell.config.tasks import PLACEHOLDER, variable_name
-from maxwell.runtimes.command.own_files.named_paths import UNKNOWN, shape, without_base
+from maxwell.runtimes.command.own_files.named_paths import (
+    UNKNOWN,
+    is_answer_key,
+    shape,
+    without_base,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -41,10 +46,7 @@ def task_paths(
     """Returns the paths at which one of the first rows has a file."""
     if not tasks.columns:
         return frozenset()
-    written = {*map(shape, paths.written)}
-    spelled = (one for name in paths.read for one in (name, without_base(name)))
-    names = {_with_placeholders(name, tasks) for name in spelled if UNKNOWN.search(name)}
-    names = {_from_base(name, tasks) for name in names if shape(name) not in written}
+    names = _task_names(paths.read | paths.written, tasks)
     pairs = product(input_directories(paths, homes), sorted(filter(_is_like_path, names)))
     rooted = {("/" if name[0] == "/" else one, name) for one, name in islice(pairs, _PROBES_MAX)}
     if not (candidates := [*filter(_has_directory, rooted)]):
@@ -57,9 +59,14 @@ def task_paths(
     )
 
 
-def task_inputs(paths: Iterable[TaskPath], tasks: TaskTemplate, rows: Rows) -> Iterator[str]:
-    """Yields the absolute paths of the tasks' small files, unless they are named like output."""
-    inputs = sorted(filter(_may_have_inputs, paths))
+def task_inputs(
+    paths: Collection[TaskPath], written: Iterable[str], tasks: TaskTemplate, rows: Rows
+) -> Iterator[str]:
+    """Yields the absolute paths of the tasks' small files, unless `written` or named as output."""
+    if not paths:
+        return
+    outputs = {*map(shape, _task_names(written, tasks))}
+    inputs = sorted(one for one in paths if _may_have_inputs(one) and shape(one[1]) not in outputs)
     files = (one for path in inputs for one in files_by_task(path, tasks, rows()).values())
     total_bytes = 0
     for file in dict.fromkeys(files):
@@ -78,6 +85,19 @@ def files_by_task(
         index: os.path.normpath(os.path.join(directory, *tasks.fill([name], row)))
         for index, row in enumerate(islice(rows, _ROWS_MAX), start=1)
     }
+
+
+def is_in_task_directory(path: TaskPath, base: Path, tasks: TaskTemplate) -> bool:
+    """Such a file is an earlier batch's work, which is moved aside, unless it is an answer key."""
+    root = shape(os.path.join(base, tasks.folder.partition("/")[0]))
+    outline = shape(os.path.join(*path))
+    return bool(tasks.folder) and outline.startswith(f"{root}/") and not is_answer_key(outline)
+
+
+def _task_names(names: Iterable[str], tasks: TaskTemplate) -> set[str]:
+    """Returns those of `names` that have unknown parts, with placeholders for them."""
+    spelled = (one for name in names for one in (name, without_base(name)) if UNKNOWN.search(one))
+    return {_from_base(_with_placeholders(name, tasks), tasks) for name in spelled}
 
 
 def _with_placeholders(name: str, tasks: TaskTemplate) -> str:

@@ -266,14 +266,14 @@ def test_attempt_whose_output_is_gone_is_repeated_for_a_new_judge(run, reader):
     assert (run.scores(), run.ran()) == (["solved"] * 4, ["t1", *IDS])
 
 
-def test_deleted_output_that_the_judge_does_not_read_costs_nothing(run):
+def test_deleted_output_that_the_judge_does_not_read_costs_nothing(run, judge):
     Path("logs").mkdir()
-    run.start(*JUDGE, "--", "sh", "-c", "echo {id} >> ran; echo 42 | tee $0", "logs/{id}.txt")
+    run.start(*judge, "--", "sh", "-c", "echo {id} >> ran; echo 42 | tee $0", "logs/{id}.txt")
     shutil.rmtree("logs")
 
-    run.again("resume", *JUDGE)
+    run.again("resume", *judge)
 
-    assert (run.scores(), run.ran()) == (["solved"] * 4, IDS)
+    assert (run.scores(), run.ran()) == (THREE_OF_FOUR, IDS)
 
 
 def test_command_that_crashes_when_keys_go_missing_is_repeated(run):
@@ -315,3 +315,21 @@ def test_keys_that_appear_after_the_first_run_are_tracked(run):
     run.again("resume")
 
     assert (run.scores(), run.ran()) == (["solved"] * 4, IDS)
+
+
+def test_second_batch_takes_no_input_from_the_directories_of_the_first(run):
+    words = ("--workdir=work/{id}", "--judge", 'grep -q 42 "$PWD/a.txt"')
+    words += ("--", "sh", "-c", 'sh -c "echo 42 > a.$0"', "txt")
+    run.start(*words)
+
+    assert cli("run", "--tasks=tasks.csv", *words).code == 0
+
+
+def test_new_judge_rejects_a_task_that_wrote_no_file(run):
+    Path("made").mkdir()
+    Path("agent.sh").write_text("test $1 = t4 || echo 42 > made/$1.txt")
+    run.start("--judge", "true", "--", "sh", "agent.sh", "{id}")
+
+    run.again("resume", "--judge", "grep -q 42 made/{id}.txt")
+
+    assert run.scores() == THREE_OF_FOUR

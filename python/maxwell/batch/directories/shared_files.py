@@ -37,7 +37,7 @@ from maxwell.runtimes.command.own_files.named_paths import (
     is_answer_key,
     shape,
 )
-from maxwell.runtimes.command.own_files.ownership import Ownership
+from maxwell.runtimes.command.own_files.ownership import Ownership, strings_of
 from maxwell.runtimes.command.python_modules import read_text
 
 if TYPE_CHECKING:
@@ -49,6 +49,7 @@ if TYPE_CHECKING:
 _WORK_FILE: Final = "work"
 _PROJECT_FILE: Final = re.compile(r"README|requirements|package\b|main\.py")
 """Such a file may match `{id}.txt` or the like by chance."""
+_SCRATCH: Final = re.compile(r"(^|/)\.?(cache|logs?|te?mp)/[^/]+$")
 
 
 def workdir_option(tasks: TaskTemplate | None) -> str:
@@ -150,13 +151,11 @@ def _judged_paths(files: Ownership, of_row: Ownership) -> Iterator[str]:
     command = NamedPaths(files.judge_command)
     names = command.read - command.written
     yield from (name for name in names if VARIABLE_PREFIX in name and _is_file(name, command))
-    read = [*map(shape, of_row.judge_paths.read - of_row.judge_paths.written)]
-    for name in filter(UNKNOWN.search, files.command_paths.read | files.command_paths.written):
-        if (
-            not UNKNOWN.match(name)
-            and _is_file(name, command)
-            and fnmatch.filter(read, shape(name))
-        ):
+    judge, agent = of_row.judge_paths, files.command_paths
+    read = [*map(shape, strings_of(files.job.judge, judge.read - judge.written))]
+    for name in filter(UNKNOWN.search, strings_of(files.job.command, agent.read | agent.written)):
+        may_be_work = _is_file(name, command) and not (UNKNOWN.match(name) or _SCRATCH.search(name))
+        if may_be_work and fnmatch.filter(read, shape(name)):
             yield name
 
 

@@ -50,8 +50,8 @@ class InputWatch:
         """One input at each of those paths. While it is no work, the others are none either."""
         per_task = {path for files in self._task_files.values() for path in files.values()}
         self._shared = [path for path in self._input_states if path not in per_task]
-        self._started: set[str] = set()
-        """The own inputs of the tasks that have started."""
+        self._started = {path for index in core.cursor.active for path in self._own_inputs(index)}
+        """The own inputs of the tasks that have started, also before a restart of the node."""
         self._edited: set[str] = set()
         """Those that someone else has changed."""
 
@@ -61,19 +61,21 @@ class InputWatch:
 
     def note_task(self, job: ProcessConfig, digest: Callable[[str], str]) -> None:
         """Notes the inputs of a job that is about to start, before it can change them."""
-        own = self._own_inputs(job)
+        own = self._own_inputs(job.index)
         # An earlier attempt may have written them just before a crash of the node.
         if own and not self._core.result(job.index).history:
             for path in own - self._started:
                 known = {one.inputs.get(path) for one in self._programs}
                 if known.isdisjoint(("", digest(path))):
                     self._edited.add(path)
+                else:  # A mere `touch` is no change.
+                    self._input_states[path] = state_of(path)
         self._started |= own
         self._note_asked_for(job)
 
     def new_work(self, code: TrackedCode, job: ProcessConfig | None) -> set[str]:
         """Returns the inputs that have changed in this run, if jobs may have done that."""
-        own = self._own_inputs(job) if job else set[str]()
+        own = self._own_inputs(job.index) if job else set[str]()
         changed = {*filter(self._has_changed, self._tracked(self._shared) | own)}
         if job is not None and changed:  # It may have outlasted a restart of the node.
             self._note_asked_for(job)
@@ -127,12 +129,12 @@ class InputWatch:
 
     def _note_asked_for(self, job: ProcessConfig) -> None:
         if shares_directory(self._core):
-            inputs = self._tracked(self._shared) | self._own_inputs(job)
+            inputs = self._tracked(self._shared) | self._own_inputs(job.index)
             values = task_values(job)
             self._asked_for.update(path for path in inputs if is_named(path, values))
 
-    def _own_inputs(self, job: ProcessConfig) -> set[str]:
-        return self._tracked(files.get(job.index, "") for files in self._task_files.values())
+    def _own_inputs(self, index: int) -> set[str]:
+        return self._tracked(files.get(index, "") for files in self._task_files.values())
 
     def _tracked(self, paths: Iterable[str]) -> set[str]:
         """Returns those of `paths` that are inputs, and have not turned out to be work."""

@@ -43,7 +43,7 @@ from maxwell.runtimes.command.own_files.named_paths import (
 from maxwell.util.path_text import is_within, parents_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Collection, Iterable, Iterator, Sequence
 
     from maxwell.config.schema import ProcessConfig
     from maxwell.runtimes.command.own_files.file_sets import Files
@@ -151,12 +151,16 @@ class Ownership:
 
     def is_named_by_judge(self, path: Path) -> bool:
         """Returns whether the judge spells a path, or its end, for this task."""
-        function = function_of(self.job.judge)
-        read = function.sources().strings if function else self.judge_paths.read
-        if path.stem in self._values and path.parent.name in map(os.path.normpath, read):
-            return True  # As in `os.path.join("expected", name + ".txt")`.
-        named = (one for spelled in read for one in self._filled(spelled, is_cut=False))
-        return any(f"/{path}".endswith(f"/{Path(one)}") or path == Path(one) for one in named)
+        read = strings_of(self.job.judge, self.judge_paths.read)
+        named = {Path(one) for spelled in read for one in self._filled(spelled, is_cut=False)}
+        if path in named or any(f"/{path}".endswith(f"/{one}") for one in named if one.parts[1:]):
+            return True
+        # Code may also join the parts, as in `HERE / "expected" / (name + ".txt")`.
+        homes = {self.folder, self.project, self.judge_home, *directories_of(self.judge_code)}
+        if path.parent in homes or path.parent.name in self._values:
+            return Path(path.name) in named
+        is_file_named = Path(path.name) in named or path.stem in self._values
+        return is_file_named and path.parent.name in map(os.path.basename, map(str, named))
 
     def _given_names(self) -> Iterator[str]:
         """Yields the names of the files in the project and in `--dir`, but not in any attempt."""
@@ -226,6 +230,11 @@ class Ownership:
     def _values(self) -> set[str]:
         values = (value for name, value in self.job.env if name.startswith(VARIABLE_PREFIX))
         return {one for one in values if 0 < len(one) <= _VALUE_LENGTH_MAX and one.isprintable()}
+
+
+def strings_of(program: str | Sequence[str], of_command: Collection[str]) -> Collection[str]:
+    """Returns the possible paths of a function, or `of_command` for any other program."""
+    return function.sources().strings if (function := function_of(program)) else of_command
 
 
 def tests_in(directory: Path) -> set[Path]:
