@@ -333,3 +333,13 @@ def test_new_judge_rejects_a_task_that_wrote_no_file(run):
     run.again("resume", "--judge", "grep -q 42 made/{id}.txt")
 
     assert run.scores() == THREE_OF_FOUR
+
+
+def test_output_of_a_trial_by_hand_hides_no_earlier_batch(run, reader):
+    Path("results/t1.txt").write_text("from a run of the agent alone")
+    run.start(*reader)
+    assert run.scores() == THREE_OF_FOUR
+
+    refused = cli("run", "--tasks=tasks.csv", *reader)
+
+    assert (refused.code, "an earlier batch's work" in refused.err) == (2, True)

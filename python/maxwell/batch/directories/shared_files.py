@@ -26,7 +26,7 @@ from maxwell.batch.directories.records import RECORDS_DIR
 from maxwell.config.batches import INDEX_VARIABLE
 from maxwell.config.escalation import ATTEMPT
 from maxwell.config.tasks import VARIABLE_PREFIX, variable_name
-from maxwell.config.variants import changing_names
+from maxwell.config.variants import changing_names, rows_per_task
 from maxwell.errors import ConfigError
 from maxwell.records.run_marks import hide_from_git
 from maxwell.runtimes.command.judge_only import real
@@ -37,7 +37,7 @@ from maxwell.runtimes.command.own_files.named_paths import (
     is_answer_key,
     shape,
 )
-from maxwell.runtimes.command.own_files.ownership import Ownership, strings_of
+from maxwell.runtimes.command.own_files.ownership import WORK_NAME, Ownership, strings_of
 from maxwell.runtimes.command.python_modules import read_text
 
 if TYPE_CHECKING:
@@ -114,11 +114,13 @@ def _overwritten_file(files: Ownership) -> str:
     return min((n for n in shared if not (UNKNOWN.search(n) or n.startswith("/dev/"))), default="")
 
 
-def check_no_earlier_work(job: ProcessConfig, tasks: TaskTemplate, row: Sequence[str]) -> None:
+def check_no_earlier_work(
+    job: ProcessConfig, tasks: TaskTemplate, rows: Sequence[Sequence[str]]
+) -> None:
     """Refuses a new batch whose judge would find an earlier batch's work in a shared directory.
 
     Such work looks like an input. So each batch notes the paths, with a task's value in them, that
-    its judge reads and that do not exist yet. Any `row` shows what the judge's scripts read.
+    its judge reads and that do not exist yet, or only as the leftovers of a few trials.
 
     Raises:
         ConfigError: MX1015.
@@ -128,22 +130,32 @@ def check_no_earlier_work(job: ProcessConfig, tasks: TaskTemplate, row: Sequence
     files = _template_files(job, tasks)
     notes = files.folder / RECORDS_DIR / _WORK_FILE
     known = read_text(notes).splitlines()
-    for name in sorted({*_judged_paths(files, _files_of_row(job, tasks, row))}):
+    noted: list[str] = []
+    for name in sorted({*_judged_paths(files, _files_of_row(job, tasks, rows[0]))}):
         if shape(name) == "*" or is_answer_key(name):
             continue
-        if not _exists(name, files):
-            known.append(shape(name))
-            with suppress(OSError):  # No job can write there either.
-                notes.parent.mkdir(exist_ok=True)
-                hide_from_git(notes.parent)
-                notes.write_text("\n".join(dict.fromkeys(known)))
-        elif shape(name) in known:
+        exists = _exists(name, files)
+        if exists and shape(name) in known:
             raise ConfigError(
                 f"judge: it would read an earlier batch's work in {files.folder / shape(name)}",
                 code="MX1015",
                 hint=f"give each attempt a directory with {workdir_option(tasks)}, or move those "
                 f"files away; if they are inputs, delete {notes}",
             )
+        if not exists or _is_left_over(name, files, len(rows) // rows_per_task(tasks.vary)):
+            noted.append(shape(name))
+    if noted:
+        with suppress(OSError):  # No job can write there either.
+            notes.parent.mkdir(exist_ok=True)
+            hide_from_git(notes.parent)
+            notes.write_text("\n".join(dict.fromkeys(known + noted)))
+
+
+def _is_left_over(name: str, files: Ownership, task_count: int) -> bool:
+    """Returns whether a path looks like an output, and only some of the tasks have a file there."""
+    if not (WORK_NAME.match(shape(name)) or shape(name) in map(shape, files.command_paths.written)):
+        return False
+    return len(glob.glob(_pattern(name), root_dir=files.folder)) < task_count
 
 
 def _judged_paths(files: Ownership, of_row: Ownership) -> Iterator[str]:
@@ -208,10 +220,14 @@ def _tells_apart(text: str, names: Sequence[str]) -> bool:
 
 def _exists(name: str, files: Ownership) -> bool:
     """A file that exists before the batch starts, and that no job visibly writes, is an input."""
-    pattern = "*".join(map(glob.escape, shape(name).split("*")))
+    pattern = _pattern(name)
     roots = (files.folder, files.judge_home)
     found = (root / one for root in roots for one in glob.iglob(pattern, root_dir=root))
     if not pattern.startswith("*"):  # Otherwise, the code or the task list may match by chance.
         return any(found)
     others = {*files.command_code, *files.judge_code, *map(real, files.job.judge_only_files)}
     return any(path not in others and not _PROJECT_FILE.match(path.name) for path in found)
+
+
+def _pattern(name: str) -> str:
+    return "*".join(map(glob.escape, shape(name).split("*")))

@@ -203,7 +203,7 @@ def _with_checked_judges(
     jobs = (process for process in request.processes if process.index <= 1)  # One copy of each.
     found = [text for job in jobs for text in check_judged_job(job, tasks)]
     if tasks is not None:
-        check_no_earlier_work(request.processes[0], tasks, rows[0])
+        check_no_earlier_work(request.processes[0], tasks, rows)
     return replace(request, warnings=(*request.warnings, *dict.fromkeys(found)))
 
 
