@@ -343,3 +343,15 @@ def test_output_of_a_trial_by_hand_hides_no_earlier_batch(run, reader):
     refused = cli("run", "--tasks=tasks.csv", *reader)
 
     assert (refused.code, "an earlier batch's work" in refused.err) == (2, True)
+
+
+def test_scripts_of_the_judge_outside_the_working_directory_are_no_leftovers(run):
+    write_tree(Path("programs"), {f"{name}.sh": "grep -qx 42" for name in IDS})
+    Path("work").mkdir()
+    words = ("--workdir=work", "--judge", "cd .. && sh programs/{id}.sh", "--", "echo", "42")
+    run.start(*words)
+    assert run.scores() == ["solved"] * 4
+
+    done = cli("run", "--tasks=tasks.csv", *words)
+
+    assert done.code == 0, done.err

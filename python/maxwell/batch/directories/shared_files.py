@@ -42,6 +42,7 @@ from maxwell.runtimes.command.python_modules import read_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
+    from pathlib import Path
 
     from maxwell.config.schema import ProcessConfig
     from maxwell.config.tasks import TaskTemplate
@@ -134,7 +135,7 @@ def check_no_earlier_work(
     for name in sorted({*_judged_paths(files, _files_of_row(job, tasks, rows[0]))}):
         if shape(name) == "*" or is_answer_key(name):
             continue
-        exists = _exists(name, files)
+        exists = any(_existing(name, files))
         if exists and shape(name) in known:
             raise ConfigError(
                 f"judge: it would read an earlier batch's work in {files.folder / shape(name)}",
@@ -155,7 +156,7 @@ def _is_left_over(name: str, files: Ownership, task_count: int) -> bool:
     """Returns whether a path looks like an output, and only some of the tasks have a file there."""
     if not (WORK_NAME.match(shape(name)) or shape(name) in map(shape, files.command_paths.written)):
         return False
-    return len(glob.glob(_pattern(name), root_dir=files.folder)) < task_count
+    return len({*_existing(name, files)}) < task_count
 
 
 def _judged_paths(files: Ownership, of_row: Ownership) -> Iterator[str]:
@@ -202,7 +203,7 @@ def _work_files(files: Ownership, names: Sequence[str]) -> Iterator[str]:
         if has_other_variable or _tells_apart(name, names) or name.startswith("/dev/"):
             continue
         is_written = shape(name) in written or name in command.written
-        if is_written or (_is_file(name, command) and not _exists(name, files)):
+        if is_written or (_is_file(name, command) and not any(_existing(name, files))):
             yield name
     # Now its scripts. If they mention the variant, a computed path may differ for each, and passes.
     text = "\n".join([files.judge_command[-1], *map(read_text, files.judge_code)])
@@ -218,16 +219,12 @@ def _tells_apart(text: str, names: Sequence[str]) -> bool:
     return INDEX_VARIABLE in text or all(variable_name(name) in text for name in names)
 
 
-def _exists(name: str, files: Ownership) -> bool:
+def _existing(name: str, files: Ownership) -> Iterator[Path]:
     """A file that exists before the batch starts, and that no job visibly writes, is an input."""
-    pattern = _pattern(name)
+    pattern = "*".join(map(glob.escape, shape(name).split("*")))
     roots = (files.folder, files.judge_home)
     found = (root / one for root in roots for one in glob.iglob(pattern, root_dir=root))
     if not pattern.startswith("*"):  # Otherwise, the code or the task list may match by chance.
-        return any(found)
+        return found
     others = {*files.command_code, *files.judge_code, *map(real, files.job.judge_only_files)}
-    return any(path not in others and not _PROJECT_FILE.match(path.name) for path in found)
-
-
-def _pattern(name: str) -> str:
-    return "*".join(map(glob.escape, shape(name).split("*")))
+    return (path for path in found if path not in others and not _PROJECT_FILE.match(path.name))
