@@ -131,9 +131,8 @@ def test_drain_moves_a_paused_job(private_mode):
 @only(*DAEMON_MODES)
 @also_in_vm
 def test_top_up_runs_to_completion_within_energy_max(mode):
-    job = Job(
-        [spin(0.8 * mode.scale)], funds=mode.joules(2), top_up=True, energy_max="100J", services=()
-    )
+    limits = {"funds": mode.joules(2), "energy_max": mode.joules(100)}
+    job = Job([spin(0.8 * mode.scale)], top_up=True, services=(), **limits)
     assert mode.run(job).verify("finished").record["energy_uj"] > 4_000_000 * mode.scale
 
 

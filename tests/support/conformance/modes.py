@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import itertools
 import json
+import math
 from dataclasses import replace
+from functools import cached_property
 from pathlib import Path
 
 from support.conformance.deployment import CORE_POWER_MW, Deployment, cli, output_of
@@ -18,8 +20,8 @@ MODES = ("command", "fleet", "node", "cluster")
 DAEMON_MODES = ("node", "cluster")
 RESTARTS_MAX = 8
 """No scenario restarts a job this often unless its limit is being renewed."""
-VM_SCALE = 12
-"""An emulated VM needs 8 to 15 J to start the workload, and a command about 0.3 J."""
+VM_SCALE_MIN = 12
+"""On a fast processor, an emulated VM needs 8 to 15 J to start the workload; a command, 0.3 J."""
 
 _job_numbers = itertools.count(1)
 
@@ -39,7 +41,14 @@ class Mode:
         self.provider = provider
         self.vm_journal = vm_journal
         self.is_vm = vm_journal is not None
-        self.scale = VM_SCALE if self.is_vm else 1
+
+    @cached_property
+    def scale(self) -> int:
+        """A VM's start is paid from its funds, and its cost depends on the processor and load."""
+        if not self.is_vm:
+            return 1
+        empty = CommandMode(self.root, self.provider, self.vm_journal).run(Job(services=()))
+        return max(VM_SCALE_MIN, math.ceil(int(empty.record["energy_uj"]) / 1_000_000))
 
     def joules(self, amount: float) -> str:
         """Scales a small amount of energy, so that a VM can start on a part of it."""
