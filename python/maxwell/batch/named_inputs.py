@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.runtimes.command.own_files.named_paths import is_answer_key, without_base
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator
+    from collections.abc import Collection, Iterable
     from pathlib import Path
 
     from maxwell.runtimes.command.own_files.named_paths import NamedPaths
@@ -75,7 +75,22 @@ def named_inputs(paths: NamedPaths, homes: Collection[Path]) -> list[str]:
 
 def input_directories(paths: NamedPaths, homes: Collection[Path]) -> list[str]:
     """Returns the directories from which a program's relative paths may start."""
-    return [*sorted(map(str, homes)), *sorted(_named_directories(paths.read, homes))]
+    named = filter(may_hold_inputs, named_directories(paths, homes))
+    return [*sorted(map(str, homes)), *map(str, named)]
+
+
+def named_directories(paths: NamedPaths, homes: Iterable[Path]) -> list[Path]:
+    """Code often joins the parts of a path, as in `HERE / "prompts" / "system.md"`."""
+    names = {word.removeprefix("./").strip("/") for word in paths.read}
+    found: list[Path] = []
+    for home in homes:
+        with suppress(OSError):
+            found += (home / name for name in names.intersection(os.listdir(home)))
+    return sorted(filter(os.path.isdir, found))
+
+
+def may_hold_inputs(directory: Path) -> bool:
+    return may_be_input(str(directory.parent), f"{directory.name}/*")
 
 
 def may_be_input(directory: str, name: str) -> bool:
@@ -110,13 +125,3 @@ def is_public_prompt(path: str) -> bool:
     if _CERTAIN_PROMPT.search(path):  # `config/rubric.yaml` holds no settings.
         return not is_settings(PurePath(path).stem)
     return is_prompt(path) and not is_settings(path)
-
-
-def _named_directories(words: Iterable[str], homes: Iterable[Path]) -> Iterator[str]:
-    """Code often joins the parts of a path, as in `HERE / "prompts" / "system.md"`."""
-    names = {word.removeprefix("./").strip("/") for word in words}
-    for home in homes:
-        with suppress(OSError):
-            for name in names.intersection(os.listdir(home)):
-                if may_be_input(str(home), f"{name}/*") and os.path.isdir(home / name):
-                    yield str(home / name)

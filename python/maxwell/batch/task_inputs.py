@@ -8,10 +8,16 @@ from __future__ import annotations
 
 import os
 import re
-from itertools import islice, product
+from itertools import chain, filterfalse, islice, product
 from typing import TYPE_CHECKING, Final
 
-from maxwell.batch.named_inputs import input_directories, input_size_bytes, may_be_input
+from maxwell.batch.named_inputs import (
+    input_directories,
+    input_size_bytes,
+    may_be_input,
+    may_hold_inputs,
+    named_directories,
+)
 from maxwell.config.tasks import PLACEHOLDER, variable_name
 from maxwell.runtimes.command.own_files.named_paths import (
     UNKNOWN,
@@ -35,7 +41,6 @@ type TaskPath = tuple[str, str]
 _ROWS_MAX: Final = 20_000
 _TOTAL_BYTES_MAX: Final = 64 << 20
 """The node reads all of the files when a run starts and ends."""
-_PROBED_ROWS_MAX: Final = 100
 _PROBES_MAX: Final = 5_000
 """Every judged batch looks up its paths for its first rows, which takes up to about 50 ms."""
 
@@ -46,17 +51,21 @@ def task_paths(
     """Returns the paths at which one of the first rows has a file."""
     if not tasks.columns:
         return frozenset()
-    names = _task_names(paths.read | paths.written, tasks)
-    pairs = product(input_directories(paths, homes), sorted(filter(_is_like_path, names)))
-    rooted = {("/" if name[0] == "/" else one, name) for one, name in islice(pairs, _PROBES_MAX)}
-    if not (candidates := [*filter(_has_directory, rooted)]):
-        return frozenset()
-    first = [*islice(rows(), min(_PROBED_ROWS_MAX, _PROBES_MAX // len(candidates)))]
-    return frozenset(
-        path
-        for path in candidates
-        if any(map(os.path.isfile, files_by_task(path, tasks, first).values()))
+    spelled = paths.read | paths.written | paths.built
+    names = sorted(filter(_is_like_path, _task_names(spelled, tasks)))
+    # The name of such a directory stays in the path, where it shows that the file is no input.
+    outputs = filterfalse(may_hold_inputs, named_directories(paths, homes))
+    joined = (
+        (str(one.parent), f"{one.name}/{n}") for one in outputs for n in names if "/" not in n
     )
+    pairs = chain(product(input_directories(paths, homes), names), joined)
+    rooted = {("/" if name[0] == "/" else one, name) for one, name in islice(pairs, _PROBES_MAX)}
+    if not (candidates := {*filter(_has_directory, rooted)}):
+        return frozenset()
+    found: set[TaskPath] = set()
+    for row in islice(rows(), _PROBES_MAX // len(candidates)):
+        found |= {one for one in candidates - found if os.path.isfile(_filled(one, tasks, row))}
+    return frozenset(found)
 
 
 def task_inputs(
@@ -80,11 +89,8 @@ def files_by_task(
     path: TaskPath, tasks: TaskTemplate, rows: Iterable[Sequence[str]]
 ) -> dict[int, str]:
     """Fills in a path for the index of each task, whether or not that file exists."""
-    directory, name = path
-    return {
-        index: os.path.normpath(os.path.join(directory, *tasks.fill([name], row)))
-        for index, row in enumerate(islice(rows, _ROWS_MAX), start=1)
-    }
+    numbered = enumerate(islice(rows, _ROWS_MAX), start=1)
+    return {index: _filled(path, tasks, row) for index, row in numbered}
 
 
 def is_in_task_directory(path: TaskPath, base: Path, tasks: TaskTemplate) -> bool:
@@ -92,6 +98,11 @@ def is_in_task_directory(path: TaskPath, base: Path, tasks: TaskTemplate) -> boo
     root = shape(os.path.join(base, tasks.folder.partition("/")[0]))
     outline = shape(os.path.join(*path))
     return bool(tasks.folder) and outline.startswith(f"{root}/") and not is_answer_key(outline)
+
+
+def _filled(path: TaskPath, tasks: TaskTemplate, row: Sequence[str]) -> str:
+    directory, name = path
+    return os.path.normpath(os.path.join(directory, *tasks.fill([name], row)))
 
 
 def _task_names(names: Iterable[str], tasks: TaskTemplate) -> set[str]:

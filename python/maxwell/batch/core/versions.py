@@ -12,7 +12,7 @@ import hashlib
 from itertools import islice
 from pathlib import PurePath
 from posixpath import commonpath
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -120,11 +120,20 @@ class FoundCode(msgspec.Struct, frozen=True, kw_only=True):
     variant_files: list[list[str]] = []
 
 
+class Leftover(NamedTuple):
+    """A file that an attempt's judge would see, but that is older than the attempt."""
+
+    path: str
+    mtime_ns: int | None
+    """None if all tasks write that file, so that no later version is this attempt's either."""
+
+
 class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
     """The code that a batch's jobs must run.
 
     Attributes:
         work: files that look like code or inputs, but that its jobs have turned out to write.
+        leftovers: by the index of the task.
         rewritten: the judge's files that changed before its first verdict, and so may be work.
         changed_env: the variables that a run which only judged has changed for the agent too.
     """
@@ -134,6 +143,7 @@ class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
     versions: BatchCode = BatchCode()
     work: frozenset[str] = frozenset()
     outputs: Outputs = {}
+    leftovers: dict[int, Leftover] = {}
     rewritten: frozenset[str] = frozenset()
     changed_env: tuple[str, ...] = ()
 

@@ -26,7 +26,7 @@ from maxwell.batch.directories.records import RECORDS_DIR
 from maxwell.config.batches import INDEX_VARIABLE
 from maxwell.config.escalation import ATTEMPT
 from maxwell.config.tasks import VARIABLE_PREFIX, variable_name
-from maxwell.config.variants import changing_names, rows_per_task
+from maxwell.config.variants import changing_names
 from maxwell.errors import ConfigError
 from maxwell.records.run_marks import hide_from_git
 from maxwell.runtimes.command.judge_only import real
@@ -37,11 +37,11 @@ from maxwell.runtimes.command.own_files.named_paths import (
     is_answer_key,
     shape,
 )
-from maxwell.runtimes.command.own_files.ownership import WORK_NAME, Ownership, strings_of
+from maxwell.runtimes.command.own_files.ownership import Ownership, strings_of
 from maxwell.runtimes.command.python_modules import read_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
     from pathlib import Path
 
     from maxwell.config.schema import ProcessConfig
@@ -121,7 +121,7 @@ def check_no_earlier_work(
     """Refuses a new batch whose judge would find an earlier batch's work in a shared directory.
 
     Such work looks like an input. So each batch notes the paths, with a task's value in them, that
-    its judge reads and that do not exist yet, or only as the leftovers of a few trials.
+    its judge reads and that do not exist yet. `LeftoverWatch` adds those that its jobs write.
 
     Raises:
         ConfigError: MX1015.
@@ -143,20 +143,20 @@ def check_no_earlier_work(
                 hint=f"give each attempt a directory with {workdir_option(tasks)}, or move those "
                 f"files away; if they are inputs, delete {notes}",
             )
-        if not exists or _is_left_over(name, files, len(rows) // rows_per_task(tasks.vary)):
-            noted.append(shape(name))
+        if not exists:
+            noted.append(name)
     if noted:
-        with suppress(OSError):  # No job can write there either.
-            notes.parent.mkdir(exist_ok=True)
-            hide_from_git(notes.parent)
-            notes.write_text("\n".join(dict.fromkeys(known + noted)))
+        note_work(files.folder, noted)
 
 
-def _is_left_over(name: str, files: Ownership, task_count: int) -> bool:
-    """Returns whether a path looks like an output, and only some of the tasks have a file there."""
-    if not (WORK_NAME.match(shape(name)) or shape(name) in map(shape, files.command_paths.written)):
-        return False
-    return len({*_existing(name, files)}) < task_count
+def note_work(folder: Path, names: Iterable[str]) -> None:
+    """Notes paths from a shared directory at which a batch leaves its work."""
+    notes = folder / RECORDS_DIR / _WORK_FILE
+    known = read_text(notes).splitlines()
+    with suppress(OSError):  # No job can write there either.
+        notes.parent.mkdir(exist_ok=True)
+        hide_from_git(notes.parent)
+        notes.write_text("\n".join(dict.fromkeys([*known, *map(shape, names)])))
 
 
 def _judged_paths(files: Ownership, of_row: Ownership) -> Iterator[str]:

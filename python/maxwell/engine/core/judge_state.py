@@ -44,6 +44,8 @@ class JudgeState:
         """The end of the standard error of a batch's command."""
         self.function_error = ""
         """The type of the exception that the job's own command has raised, if it is a function."""
+        self.has_printed = False
+        """Whether it has written to its standard output."""
         self.answer_end = b""
         """The end of its standard output, if it has had a key withheld."""
         self.answer_failure: ExitStatus | None = None
@@ -67,6 +69,11 @@ class JudgeState:
     def is_next(self) -> bool:
         """Whether the process has exited, and its job continues with its judge."""
         return self.stage == "awaits_judge"
+
+    @property
+    def has_answered(self) -> bool:
+        """Whether a command whose judge is next has printed something, and has succeeded."""
+        return self.has_printed and self.unjudged_exit is not None and self.unjudged_exit.is_clean
 
     @property
     def has_verdict(self) -> bool:

@@ -153,6 +153,8 @@ class JobExits:
         running can reach it. It keeps the job's number, logs, limits and bill, and clients see one
         exit: the verdict.
         """
+        if not entry.job.is_judge:
+            self._batches.after_command(entry.config, has_answered=entry.judge.has_answered)
         self._batches.before_judge(entry.config)
         job = self._persistent.save_for_judge(entry)
         self._engine.forget(entry)

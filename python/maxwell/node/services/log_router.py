@@ -226,6 +226,7 @@ class DaemonJournal(Journal):
 
     def _log_answer(self, t_ns: int, entry: ProcessEntry, data: bytes) -> int:
         """Returns how many of the bytes the log should have."""
+        entry.judge.has_printed = True
         kept = data[: max(0, ANSWER_BYTES_MAX - self.logs.stdout_bytes(entry.number))]
         self.logs.attach(entry.number)
         if kept and not self._write_output(t_ns, entry, STDOUT, kept):

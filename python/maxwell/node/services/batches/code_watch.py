@@ -2,7 +2,8 @@
 
 An edit of the agent or of the judge stops the batch, unless the judge has not been used yet. But
 jobs that share a directory may write files that look like code. Such a file is recorded as their
-*work*, and is no longer watched. `InputWatch` decides the same for prompts and other inputs.
+*work*, and is no longer watched. `InputWatch` decides the same for prompts and other inputs, and
+`LeftoverWatch` finds old files that would pass for work.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from maxwell.node.services.batches.input_watch import (
     shares_directory,
     state_of,
 )
+from maxwell.node.services.batches.leftover_watch import LeftoverWatch, describe
 from maxwell.node.services.batches.task_outputs import found_outputs, lost_output
 from maxwell.records.exit_causes import Cancellation
 
@@ -32,10 +34,13 @@ if TYPE_CHECKING:
     from maxwell.batch.task_inputs import Rows
     from maxwell.config import ProcessConfig
     from maxwell.records.api.models import Process
+    from maxwell.records.judging import Judging
     from maxwell.util.clock import Clock
 
 _TIMESTAMP_STEP_S: Final = 0.1
 """A file that is this new can change again without getting another timestamp."""
+_LEFTOVERS_SAVED_AT_ONCE_MAX: Final = 100
+"""Each save stores the whole template. Further ones wait for a withheld verdict, or the end."""
 
 
 class _Reading(NamedTuple):
@@ -69,6 +74,7 @@ class CodeWatch:
         self._judge_edit = ""
         """Why no further verdict of this run counts, even if the edit is reverted."""
         self._inputs = InputWatch(core, rows)
+        self._leftovers = LeftoverWatch(core, self._inputs.task_files)
         self._outputs = dict(core.template.code.outputs) if core.template.code else {}
         """Those of earlier runs, for the tasks whose command has not run again."""
 
@@ -86,12 +92,25 @@ class CodeWatch:
     def note_task(self, job: ProcessConfig) -> None:
         """Notes the files of a job that is about to start."""
         self._inputs.note_task(job, self._digest)
-        if job.index in self._outputs and self._has_run_command(job):
-            del self._outputs[job.index]
+        if self._has_run_command(job):
+            self._outputs.pop(job.index, None)
+            self._leftovers.before_command(job)
+        else:
+            self._leftovers.before_later_judge(job)
+
+    def note_recovered(self, job: ProcessConfig) -> None:
+        """Notes the files of a job that continues after a restart of the node."""
+        self._leftovers.before_command(job)
 
     def lost_output(self, job: ProcessConfig) -> str:
         """Returns the name of a file without which a job cannot judge an earlier attempt."""
         return lost_output(self._outputs, job)
+
+    def after_command(self, job: ProcessConfig, *, has_answered: bool) -> None:
+        """Looks for a leftover; see `LeftoverWatch.after_command`."""
+        self._leftovers.after_command(job, has_answered=has_answered)
+        if len(self._leftovers.found) <= _LEFTOVERS_SAVED_AT_ONCE_MAX:
+            self._save_leftovers()
 
     def before_judge(self, job: ProcessConfig) -> None:
         """Checks for edits that a job's command may have seen or made, before its judge starts."""
@@ -101,7 +120,7 @@ class CodeWatch:
         self._judging.add(job.index)
 
     def checked_exit(self, job: ProcessConfig, exited: Process) -> Process:
-        """Returns a job's final status, without any verdict that an edit has spoiled.
+        """Returns a job's final status, without any verdict that an edit or a leftover has spoiled.
 
         An edited judge also stops the batch. A failure of the command while a tracked file is
         missing is a setback, so the attempt is repeated.
@@ -121,7 +140,7 @@ class CodeWatch:
             self._stop(reason)
         elif name := self._inputs.reported_missing(job, judging.output):
             reason = f"its judge cannot find {name}"
-        else:
+        elif not (reason := self._credited_leftover(job, judging)):
             return exited
         judging = judging.without_verdict()
         return replace(exited, judging=judging, cause="judge_failed", reason=reason, exit_code=1)
@@ -132,6 +151,7 @@ class CodeWatch:
         Also records each task's outputs.
         """
         self._note_written_inputs()
+        self._save_leftovers()
         template = self._core.template
         if (code := template.code) is None or not (shares_directory(self._core) or code.judge):
             return
@@ -157,6 +177,19 @@ class CodeWatch:
         if core.cursor.has_judge_finished or self._judging:
             return False
         return all(core.result(index).judged_next is None for index in core.cursor.active)
+
+    def _credited_leftover(self, job: ProcessConfig, judging: Judging) -> str:
+        """Returns why a judge's acceptance or grade may be for an older file; otherwise ""."""
+        code, leftover = self._core.template.code, self._leftovers.seen_by_judge(job)
+        if not (code and leftover and (judging.is_accepted or judging.grade)):
+            return ""
+        self._update(code.with_work([leftover.path]))  # Its deletion must not count as an edit.
+        self._save_leftovers()
+        return describe(leftover, job)
+
+    def _save_leftovers(self) -> None:
+        if (code := self._core.template.code) and code.leftovers != self._leftovers.found:
+            self._update(replace(code, leftovers=dict(self._leftovers.found)))
 
     def _note_agent_version(self, job: ProcessConfig) -> None:
         """Records an edit of the agent as a version, as the job's answer may have come from it."""

@@ -42,13 +42,13 @@ class InputWatch:
         """The inputs that a started task names, and that may therefore be its answer."""
         tasks = core.template.tasks
         paths = {path for one in self._programs for path in one.task_paths}
-        self._task_files = {path: files_by_task(path, tasks, rows()) for path in paths if tasks}
+        self.task_files = {path: files_by_task(path, tasks, rows()) for path in paths if tasks}
         self._samples = {
             path: next(filter(self._input_states.__contains__, files.values()), "")
-            for path, files in self._task_files.items()
+            for path, files in self.task_files.items()
         }
         """One input at each of those paths. While it is no work, the others are none either."""
-        per_task = {path for files in self._task_files.values() for path in files.values()}
+        per_task = {path for files in self.task_files.values() for path in files.values()}
         self._shared = [path for path in self._input_states if path not in per_task]
         self._started = {path for index in core.cursor.active for path in self._own_inputs(index)}
         """The own inputs of the tasks that have started, also before a restart of the node."""
@@ -80,7 +80,7 @@ class InputWatch:
         if job is not None and changed:  # It may have outlasted a restart of the node.
             self._note_asked_for(job)
         work = {path for path in changed if not self.is_only_read(path, code, job)}
-        for files in self._task_files.values():
+        for files in self.task_files.values():
             if job and files.get(job.index) in work:
                 siblings = self._tracked(files.values())
                 is_edit = any(map(self._has_changed, siblings - self._started))
@@ -115,7 +115,7 @@ class InputWatch:
         if not (code and code.judge and NO_SUCH_FILE.search(output)):
             return ""
         for spelled in sorted(code.judge.task_paths - code.agent.task_paths):
-            path = self._task_files[spelled].get(job.index)
+            path = self.task_files[spelled].get(job.index)
             if not path or state_of(path) or is_told(path, job, ()):
                 continue
             if self._samples[spelled] in code.judge.inputs and is_named(path, [output]):
@@ -134,7 +134,7 @@ class InputWatch:
             self._asked_for.update(path for path in inputs if is_named(path, values))
 
     def _own_inputs(self, index: int) -> set[str]:
-        return self._tracked(files.get(index, "") for files in self._task_files.values())
+        return self._tracked(files.get(index, "") for files in self.task_files.values())
 
     def _tracked(self, paths: Iterable[str]) -> set[str]:
         """Returns those of `paths` that are inputs, and have not turned out to be work."""

@@ -18,8 +18,14 @@ class LocalExits:
     def __init__(self, registry: BatchRegistry) -> None:
         self._registry = registry
 
+    def after_command(self, config: ProcessConfig, *, has_answered: bool) -> None:
+        """Notes that a job's command has ended, and has left work for its judge."""
+        batch = self._registry.active.get(config.batch)
+        if batch is not None and config.index in batch.core.cursor.active:
+            self._registry.watch(batch).after_command(config, has_answered=has_answered)
+
     def before_judge(self, config: ProcessConfig) -> None:
-        """Notes that a job's command has ended, and that its judge is next."""
+        """Notes that a job's judge is next, after its command or after a shutdown."""
         batch = self._registry.active.get(config.batch)
         if batch is not None and config.index in batch.core.cursor.active:
             self._registry.watch(batch).before_judge(config)

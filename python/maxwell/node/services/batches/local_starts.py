@@ -97,6 +97,7 @@ class LocalStarts:
             return
         if job.index in batch.core.cursor.active:
             self._registry.directories.reenter(batch.core, job.index, job.folder)
+            self._registry.watch(batch).note_recovered(job)
 
     def poll(self, *, may_start: bool) -> None:
         """Starts the jobs that are due, unless the node cannot start jobs now."""

@@ -20,14 +20,14 @@ if TYPE_CHECKING:
 
 
 def found_outputs(found: FoundCode, code: TrackedCode, tasks: TaskTemplate, rows: Rows) -> Outputs:
-    """Returns the tasks' own files that exist now, and that are no inputs."""
+    """Returns the tasks' own files that exist now, and that are no inputs or leftovers."""
     if found.judge is None or code.judge is None:
         return {}
-    inputs = code.agent.inputs.keys() | code.judge.inputs.keys()
+    older = {*code.agent.inputs, *code.judge.inputs, *(one.path for one in code.leftovers.values())}
     outputs: Outputs = {}
     for spelled in sorted(found.agent.task_paths | found.judge.task_paths):
         for index, path in files_by_task(spelled, tasks, rows()).items():
-            if path not in inputs and os.path.isfile(path):
+            if path not in older and os.path.isfile(path):
                 outputs[index] = (*outputs.get(index, ()), path)
     return outputs
 

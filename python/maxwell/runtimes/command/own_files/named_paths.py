@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.config.inline_code import other_code_positions, script_positions
 from maxwell.config.tasks import VARIABLE_PREFIX
+from maxwell.runtimes.command.own_files.built_paths import PathBuilder, is_join
 from maxwell.runtimes.command.python_modules import cached_per_file, file_state, read_text
 from maxwell.runtimes.command.shell_commands import simple_commands
 
@@ -45,6 +46,7 @@ _PREFIX: Final = re.compile(
 _TAKES_TEXT: Final = frozenset({"echo", "printf", "expr", "tr", "case", "printenv"})
 _TAKES_PATTERN: Final = re.compile(r"[ef]?grep|rg|sed|[gm]?awk|jq")
 _FILE_TEST: Final = re.compile(r"-[defrsx]")
+_BUILDING_NODES: Final = (ast.BinOp, ast.Call, ast.JoinedStr)
 _QUOTED: Final = re.compile(r"""["'`]([^"'`\n]+)["'`]""")
 
 
@@ -59,6 +61,9 @@ class NamedPaths:
         modules: the top-level Python modules that it imports.
         programs: the programs that its shell commands start.
         mentioned: the files in all of its text, also in a sentence such as a prompt.
+        built: the paths with unknown parts that Python code puts together. These are less certain,
+            so they do not decide what a sandbox shows.
+        built_written: those that it writes.
     """
 
     def __init__(self, command: Sequence[str] = (), code: Sequence[Path] = ()) -> None:
@@ -69,6 +74,8 @@ class NamedPaths:
         self.modules: set[str] = set()
         self.programs: set[str] = set()
         self.mentioned: set[str] = set()
+        self.built: set[str] = set()
+        self.built_written: set[str] = set()
         self._command(command, depth=0)
         if code:
             self.include(paths_of_code(code))
@@ -81,6 +88,8 @@ class NamedPaths:
         self.modules |= other.modules
         self.programs |= other.programs
         self.mentioned |= other.mentioned
+        self.built |= other.built
+        self.built_written |= other.built_written
 
     def add_source(self, file: Path) -> None:
         text = read_text(file)
@@ -162,8 +171,10 @@ class NamedPaths:
 
     def _python_tree(self, tree: ast.AST) -> None:
         pending = [tree]
+        visited: list[ast.AST] = []
         while pending:
-            match node := pending.pop():
+            visited.append(node := pending.pop())
+            match node:
                 case ast.Expr(value=ast.Constant()):  # A docstring.
                     continue
                 case ast.Constant(value=str()) | ast.JoinedStr():
@@ -175,12 +186,21 @@ class NamedPaths:
                     self.modules.update(one.name.partition(".")[0] for one in names)
                 case ast.ImportFrom(module=str(name), level=0):
                     self.modules.add(name.partition(".")[0])
-                case ast.Call() if target := _written_by(node):
+                case ast.Call() if target := _string(_written_by(node)):
                     self.written.add(target)
                     self.replaced.update([target] if _written_by(node, modes="w") else ())
                 case _:
                     pass
             pending += ast.iter_child_nodes(node)
+        self._add_built(visited)
+
+    def _add_built(self, nodes: Sequence[ast.AST]) -> None:
+        builder = PathBuilder(node for node in nodes if isinstance(node, ast.Assign))
+        for node in nodes:
+            if isinstance(node, ast.Call) and (target := _written_by(node)):
+                self.built_written.update(filter(None, [builder.path(target)]))
+            elif isinstance(node, _BUILDING_NODES) and is_join(node):
+                self.built.update(filter(None, [builder.path(node)]))
 
 
 def paths_of_code(code: Sequence[Path]) -> NamedPaths:
@@ -223,7 +243,7 @@ def is_answer_key(path: str) -> bool:
     return _ANSWER_KEY.search(path) is not None
 
 
-def _string(node: ast.AST) -> str:
+def _string(node: ast.AST | None) -> str:
     """Returns the text of a string, or of `Path(STRING)`; empty for anything else."""
     match node:
         case ast.Constant(value=str(text)):
@@ -238,12 +258,12 @@ def _string(node: ast.AST) -> str:
             return ""
 
 
-def _written_by(call: ast.Call, modes: str = "wax") -> str:
-    """Returns the path that a call writes, as `open` does with one of `modes`; otherwise ""."""
+def _written_by(call: ast.Call, modes: str = "wax") -> ast.expr | None:
+    """Returns the path that a call writes, as `open` does with one of `modes`."""
     match call:
         case ast.Call(func=ast.Name(id="open"), args=[path, mode, *_]):
-            return _string(path) if re.search(f"[{modes}]", _string(mode)) else ""
+            return path if re.search(f"[{modes}]", _string(mode)) else None
         case ast.Call(func=ast.Attribute(value=path, attr="write_text" | "write_bytes")):
-            return _string(path)
+            return path
         case _:
-            return ""
+            return None

@@ -110,6 +110,20 @@ class Ownership:
         return {name for name in names if name[0] != "/" and self._is_work(self.judge_home / name)}
 
     @cached_property
+    def written(self) -> set[str]:
+        """The paths that the command visibly writes for this task."""
+        names = self.command_paths.written
+        return {os.path.normpath(one) for name in names for one in self._filled(name, is_cut=False)}
+
+    @cached_property
+    def named_by_judge(self) -> set[Path]:
+        """The paths, and parts of paths, that the judge spells for this task."""
+        paths = self.judge_paths
+        modules = (f"{name}.py" for name in paths.modules - sys.stdlib_module_names)
+        read = (*strings_of(self.job.judge, paths.read | paths.built), *modules)
+        return {Path(one) for spelled in read for one in self._filled(spelled, is_cut=False)}
+
+    @cached_property
     def tests(self) -> set[Path]:
         return tests_in(self.judge_home)
 
@@ -138,7 +152,7 @@ class Ownership:
         """Returns whether the job is to write a relative path, which is no input and no test."""
         if not self._is_work(self.judge_home / name):
             return False
-        if name in self._written or WORK_NAME.match(name):
+        if name in self.written or WORK_NAME.match(name):
             return True
         if _JUDGE_WORD.search(name) or name in map(os.path.normpath, self.command_paths.read):
             return False
@@ -151,8 +165,7 @@ class Ownership:
 
     def is_named_by_judge(self, path: Path) -> bool:
         """Returns whether the judge spells a path, or its end, for this task."""
-        read = strings_of(self.job.judge, self.judge_paths.read)
-        named = {Path(one) for spelled in read for one in self._filled(spelled, is_cut=False)}
+        named = self.named_by_judge
         if path in named or any(f"/{path}".endswith(f"/{one}") for one in named if one.parts[1:]):
             return True
         # Code may also join the parts, as in `HERE / "expected" / (name + ".txt")`.
@@ -196,14 +209,9 @@ class Ownership:
             return False
         name = str(path.relative_to(self.judge_home))
         if WORK_NAME.match(name) or not os.path.lexists(path):
-            return name in self._written or name in self._mentioned
+            return name in self.written or name in self._mentioned
         is_judges = path in members(self._all_judge_code) or _JUDGE_NAME.search(name)
-        return name in self._written and not is_judges
-
-    @cached_property
-    def _written(self) -> set[str]:
-        names = self.command_paths.written
-        return {os.path.normpath(one) for name in names for one in self._filled(name, is_cut=False)}
+        return name in self.written and not is_judges
 
     @cached_property
     def _mentioned(self) -> set[str]:

@@ -1,0 +1,144 @@
+"""The paths in a shared directory at which a batch's attempts may leave their work."""
+
+from __future__ import annotations
+
+import os
+import re
+from dataclasses import dataclass
+from itertools import islice, product
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from maxwell.batch.named_inputs import named_directories
+from maxwell.node.services.batches.file_mentions import is_told
+from maxwell.records.function_command import function_of
+from maxwell.runtimes.command.own_files.named_paths import (
+    FILE_NAME,
+    is_answer_key,
+    paths_of_code,
+    shape,
+    without_base,
+)
+from maxwell.runtimes.command.own_files.ownership import WORK_NAME, strings_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from maxwell.batch.core.versions import Code
+    from maxwell.batch.task_inputs import TaskPath
+    from maxwell.config import ProcessConfig
+    from maxwell.runtimes.command.own_files.ownership import Ownership
+
+type TaskFiles = Mapping[TaskPath, Mapping[int, str]]
+"""The file of each task, by its index, for each path with placeholders."""
+
+_OUTPUT_NAME: Final = re.compile(rf"(^|/)({WORK_NAME.pattern}|(answer|pred)s?\b)")
+_LOOKUPS_MAX: Final = 200
+"""The limit on each kind of path that is looked up around a job."""
+
+
+@dataclass(kw_only=True)
+class OutputPlace:
+    """One such path, which may also hold inputs or keys.
+
+    Attributes:
+        name: the path from the shared directory, with any placeholders.
+        files: the file of each task by its index, or the one that all share.
+        is_sparse: whether only some tasks had a file when the run began.
+        is_named: whether the agent spells it.
+        is_visibly_written: whether the agent's code writes it.
+        was_written: whether an attempt of this run has.
+    """
+
+    name: str
+    files: Mapping[int, str] | str
+    is_sparse: bool = False
+    is_named: bool
+    is_visibly_written: bool
+    was_written: bool = False
+
+    @property
+    def is_shared(self) -> bool:
+        return isinstance(self.files, str)
+
+    @property
+    def has_output_name(self) -> bool:
+        return _OUTPUT_NAME.search(self.name) is not None
+
+    @property
+    def is_like_output(self) -> bool:
+        return self.has_output_name or self.is_sparse
+
+    def file_of(self, index: int) -> str:
+        return self.files if isinstance(self.files, str) else self.files.get(index, "")
+
+    def is_output(self, job: ProcessConfig, *, has_answered: bool) -> bool:
+        """No sign is enough alone, as an agent may also read inputs, edit them or keep a cache."""
+        if self.was_written and self.is_like_output:
+            return True
+        sign_count = self.has_output_name + self.is_sparse + (not has_answered)
+        if self.is_visibly_written:
+            return sign_count >= 1
+        return sign_count >= 2 and (self.is_named or is_told(self.file_of(job.index), job, ()))
+
+
+def output_places(
+    ownership: Ownership, agent: Code, task_files: TaskFiles, *, is_serial: bool
+) -> list[OutputPlace]:
+    """Returns a batch's places, given the `ownership` of any of its jobs.
+
+    A file that all tasks share counts only if they run one at a time, which shows who wrote it.
+    """
+    places = [*_task_places(ownership, agent, task_files)]
+    if is_serial:
+        own = {place.file_of(ownership.job.index) for place in places}
+        shared = (place for place in _shared_places(ownership) if place.files not in own)
+        places += islice(shared, _LOOKUPS_MAX)
+    return [place for place in places if not is_answer_key(place.name)]
+
+
+def files_of_judge(ownership: Ownership) -> Iterator[str]:
+    """Yields the files that a job's judge may read, whether or not they exist."""
+    folder = ownership.job.folder or ownership.folder
+    names = sorted(map(str, ownership.named_by_judge), key=lambda one: not FILE_NAME.fullmatch(one))
+    directories = [folder, *named_directories(ownership.judge_paths, [folder])]
+    for name, directory in islice(product(names, directories), _LOOKUPS_MAX):
+        if not os.path.isdir(path := os.path.normpath(directory / name)):
+            yield path
+
+
+def _task_places(ownership: Ownership, agent: Code, task_files: TaskFiles) -> Iterator[OutputPlace]:
+    job = ownership.job
+    named = {task_files[spelled].get(job.index) for spelled in agent.task_paths}
+    code = ownership.command_paths
+    if function := function_of(job.command):  # Other code of its script may write inputs.
+        code = paths_of_code([*map(Path, function.sources().files)])
+    written = {shape(one) for name in code.built_written for one in (name, without_base(name))}
+    for spelled, files in task_files.items():
+        if file := files.get(job.index):
+            name = os.path.relpath(os.path.join(*spelled), job.folder)
+            is_built = file in named and shape(name) in written
+            yield OutputPlace(
+                name=name,
+                files=files,
+                is_sparse=not all(map(os.path.exists, files.values())),
+                is_named=file in named,
+                is_visibly_written=is_built
+                or os.path.relpath(file, job.folder) in ownership.written,
+            )
+
+
+def _shared_places(ownership: Ownership) -> Iterator[OutputPlace]:
+    job, command = ownership.job, ownership.command_paths
+    named = {*map(os.path.normpath, strings_of(job.command, command.mentioned))}
+    replaced = {*map(os.path.normpath, command.replaced)}
+    names = {*map(str, ownership.named_by_judge)}
+    names -= {*map(os.path.normpath, ownership.judge_paths.written)}
+    for name in sorted(filter(FILE_NAME.fullmatch, names)):
+        if name in replaced or _OUTPUT_NAME.search(name):
+            yield OutputPlace(
+                name=name,
+                files=os.path.normpath(os.path.join(job.folder or ownership.folder, name)),
+                is_named=name in named,
+                is_visibly_written=name in replaced,
+            )
