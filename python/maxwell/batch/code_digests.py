@@ -68,6 +68,7 @@ def found_code(
             agent = _with_inputs(agent, paths, config.command, config, tasks, rows)
             judge_paths = NamedPaths(["sh", "-c", config.judge])
             judge_paths.written.update(filter(UNKNOWN.search, paths.written))  # The tasks' work.
+            judge_paths.built_written |= paths.built_written
             judge = _with_inputs(judge, judge_paths, config.judge, as_judge, tasks, rows)
     return FoundCode(agent=agent, judge=judge, variant_files=variant_files)
 
@@ -155,7 +156,7 @@ def _with_inputs(
     shared = (one for one in named_inputs(paths, homes) if os.path.realpath(one) not in others)
     base, found = config.folder or Path("/"), task_paths(paths, homes, tasks, rows)
     per_task = frozenset(one for one in found if not is_in_task_directory(one, base, tasks))
-    own = task_inputs(per_task, paths.written, tasks, rows)
+    own = task_inputs(per_task, paths.written | paths.built_written, tasks, rows)
     inputs = (one for one in (*shared, *own) if one not in others)
     return replace(code, inputs=_digests(inputs), task_paths=per_task)
 

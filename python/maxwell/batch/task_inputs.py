@@ -75,7 +75,11 @@ def task_inputs(
     if not paths:
         return
     outputs = {*map(shape, _task_names(written, tasks))}
-    inputs = sorted(one for one in paths if _may_have_inputs(one) and shape(one[1]) not in outputs)
+    written_paths = {
+        shape(os.path.join(one, name)) for one, name in paths if shape(name) in outputs
+    }
+    unwritten = (one for one in paths if shape(os.path.join(*one)) not in written_paths)
+    inputs = sorted(filter(_may_have_inputs, unwritten))
     files = (one for path in inputs for one in files_by_task(path, tasks, rows()).values())
     total_bytes = 0
     for file in dict.fromkeys(files):

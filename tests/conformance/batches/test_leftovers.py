@@ -240,3 +240,42 @@ def test_inputs_that_only_some_tasks_have_refuse_no_second_batch(run):
     done = cli("run", "--tasks=tasks.csv", *words)
 
     assert done.code == 0, done.err
+
+
+def test_deleted_cache_of_the_judge_costs_no_attempt(run):
+    Path("cache").mkdir()
+    cache = "(Path('cache') / f'{sys.argv[1]}.json').write_text('')"
+    Path("check.py").write_text(f"import sys\nfrom pathlib import Path\n{cache}")
+    judge = ("--judge", f"{sys.executable} check.py {{id}}")
+    run.start(*judge, "--", "sh", "-c", "echo {id} >> ran")
+    shutil.rmtree("cache")
+    Path("cache").mkdir()
+
+    run.again("resume", *judge)
+
+    assert (run.scores(), run.ran()) == (["solved"] * 4, IDS)
+
+
+def test_deleting_all_old_outputs_changes_no_agent(run):
+    leave("made", IDS)
+    run.start("--tasks-max=1", *write_agent(WRITES["through variables"], "sys.exit()"))
+    for file in Path("made").iterdir():
+        file.unlink()
+
+    run.again("resume")
+
+    assert run.scores() == ["unsolved", "solved", "solved", "solved"]
+
+
+@pytest.mark.parametrize(
+    "trap", ["mkfifo $N/work", "ln -s ../other $N/work", "rm -r $N; ln -s d $N"]
+)
+def test_note_of_the_outputs_follows_nothing_that_a_job_leaves(run, trap):
+    leave("made", ["t1"])
+    write_tree(Path(), {"other": "", "d/work": ""})
+    agent = f"N=.maxwell-tasks; test -e $N || (mkdir $N; {trap}); echo 42 > made/{{id}}.txt"
+
+    run.start("--parallel=1", "--judge", "grep -q 42 made/{id}.txt", "--", "sh", "-c", agent)
+
+    assert run.scores() == ["solved"] * 4
+    assert Path("other").read_text() == Path("d/work").read_text() == ""

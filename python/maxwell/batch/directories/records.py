@@ -127,6 +127,19 @@ class RecordFile:
             os.close(parent)
 
 
+def append_note(directory: Path, name: str, text: str) -> None:
+    """Adds to a file beside the records, without following a job's links. Raises `OSError`."""
+    (directory / RECORDS_DIR).mkdir(exist_ok=True)
+    records = os.open(directory / RECORDS_DIR, _DIRECTORY)
+    try:
+        hide_from_git(Path(), records)
+        fd = os.open(name, _FILE | os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o666, dir_fd=records)
+    finally:
+        os.close(records)
+    with open(fd, "wb") as file:
+        file.write(os.fsencode(text))
+
+
 def current_record(path: Path) -> Record | None:
     """Returns the record of an existing directory, if it has a readable one."""
     with suppress(OSError), RecordFile(path) as file:

@@ -22,13 +22,12 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.batch.directories.records import RECORDS_DIR
+from maxwell.batch.directories.records import RECORDS_DIR, append_note
 from maxwell.config.batches import INDEX_VARIABLE
 from maxwell.config.escalation import ATTEMPT
 from maxwell.config.tasks import VARIABLE_PREFIX, variable_name
 from maxwell.config.variants import changing_names
 from maxwell.errors import ConfigError
-from maxwell.records.run_marks import hide_from_git
 from maxwell.runtimes.command.judge_only import real
 from maxwell.runtimes.command.own_files.named_paths import (
     FILE_NAME,
@@ -145,18 +144,15 @@ def check_no_earlier_work(
             )
         if not exists:
             noted.append(name)
-    if noted:
-        note_work(files.folder, noted)
+    note_work(files.folder, noted)
 
 
 def note_work(folder: Path, names: Iterable[str]) -> None:
     """Notes paths from a shared directory at which a batch leaves its work."""
-    notes = folder / RECORDS_DIR / _WORK_FILE
-    known = read_text(notes).splitlines()
-    with suppress(OSError):  # No job can write there either.
-        notes.parent.mkdir(exist_ok=True)
-        hide_from_git(notes.parent)
-        notes.write_text("\n".join(dict.fromkeys([*known, *map(shape, names)])))
+    known = read_text(folder / RECORDS_DIR / _WORK_FILE).splitlines()
+    if new := sorted({*map(shape, names)}.difference(known)):
+        with suppress(OSError):  # No job can write there either.
+            append_note(folder, _WORK_FILE, "".join(f"{name}\n" for name in new))
 
 
 def _judged_paths(files: Ownership, of_row: Ownership) -> Iterator[str]:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from maxwell.batch.task_inputs import files_by_task
+from maxwell.runtimes.command.own_files.named_paths import shape, without_base
 from maxwell.runtimes.command.own_files.ownership import Ownership
 
 if TYPE_CHECKING:
@@ -35,4 +36,12 @@ def found_outputs(found: FoundCode, code: TrackedCode, tasks: TaskTemplate, rows
 def lost_output(outputs: Outputs, job: ProcessConfig) -> str:
     """Returns the name of a deleted output that the judge of its task reads."""
     gone = (Path(path) for path in outputs.get(job.index, ()) if not os.path.exists(path))
-    return next((path.name for path in gone if Ownership(job).is_named_by_judge(path)), "")
+    return next((path.name for path in gone if _is_only_read(path, Ownership(job))), "")
+
+
+def _is_only_read(path: Path, ownership: Ownership) -> bool:
+    """A judge does not miss its own cache or logs."""
+    judge = ownership.judge_paths
+    written = (shape(without_base(name)) for name in judge.written | judge.built_written)
+    is_own = any(path.match(name) for name in written if "/" in name)
+    return ownership.is_named_by_judge(path) and not is_own

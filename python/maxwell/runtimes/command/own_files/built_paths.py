@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 _FIELD: Final = re.compile(r"\{[^{}]*\}")
 _PATH: Final = re.compile(r"[\w./*-]*\w[\w./*-]*")
 """With `*` for each field."""
+_LENGTH_MAX: Final = 255
 _PARTS_MAX: Final = 40
 """Variables can refer to each other, and sums can be long."""
 
@@ -35,9 +36,10 @@ class PathBuilder:
         """Returns "" unless an expression looks like a path with known and unknown parts."""
         self._parts_left = _PARTS_MAX
         text = self._text(node)
+        if self._parts_left <= 0 or len(text) > _LENGTH_MAX:
+            return ""
         outline = _FIELD.sub("*", text)
-        is_path = self._parts_left > 0 and outline != text and _PATH.fullmatch(outline)
-        return text if is_path else ""
+        return text if outline != text and _PATH.fullmatch(outline) else ""
 
     def _text(self, node: ast.expr) -> str:
         self._parts_left -= 1
