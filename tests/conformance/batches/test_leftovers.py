@@ -74,6 +74,27 @@ def test_leftover_stays_without_a_verdict(run, write, directory, left, failing, 
     assert (run.scores(), run.ran()) == (expected, IDS)
 
 
+@pytest.mark.parametrize(
+    "options", [("--parallel=1",), ("--parallel=4",), ("--parallel=1", "--escalate=size=s,l")]
+)
+@pytest.mark.parametrize(("directory", "left"), [("made", ["t1", "t2"]), ("results", IDS)])
+def test_verdict_is_withdrawn_once_a_later_attempt_writes_there(project, options, directory, left):
+    leave(directory, left)
+    words = write_agent(WRITES["unseen"], "print('gave up'); sys.exit()", directory=directory)
+    step = ["{size}"] if len(options) > 1 else []
+
+    done = project.start(*options, *words, *step)
+
+    assert project.scores() == ["unscored", "solved", "solved", "solved"]
+    assert "3 solved, 0 unsolved, 1 unscored" in done.err
+    assert f"it did not write {directory}/t1.txt" in done.err
+    assert cli("audit", "out" if Path("out").exists() else "../state").code == 0
+    Path(directory, "t1.txt").unlink()
+    project.again("resume")
+    assert project.scores() == ["unsolved", "solved", "solved", "solved"]
+    assert project.ran() == ["t1"] * len(step) + IDS
+
+
 def test_judge_may_join_the_parts_of_its_path(run):
     leave("results", IDS)
     _, _, *agent = write_agent(WRITES["joined"], "1 / 0", directory="results")

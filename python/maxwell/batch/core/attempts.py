@@ -240,6 +240,14 @@ def withdrawn(attempt: TaskAttempt) -> TaskAttempt:
     return replace(_with_judgement(attempt, _WITHDRAWN), work=work)
 
 
+def unjudged(attempt: TaskAttempt, reason: str) -> TaskAttempt:
+    """Returns an attempt as if its judge had failed."""
+    assert attempt.work is not None, "BUG: there was nothing to judge"
+    judgement = Judgement("interrupted", "judge_failed", reason, exit_code=1)
+    work = replace(attempt.work, awaits_judge=True)
+    return replace(_with_judgement(attempt, judgement), work=work)
+
+
 def given_up(result: TaskResult, attempt: TaskAttempt, loss: str) -> TaskResult:
     """Ends an attempt's wait for a judge that will never see it.
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.batch.core.agenda import Agenda
-from maxwell.batch.core.attempts import after_job, given_up, with_attempt, with_verdict
+from maxwell.batch.core.attempts import after_job, given_up, unjudged, with_attempt, with_verdict
 from maxwell.batch.core.charges import apply_charges
 from maxwell.batch.core.crash_stops import CrashStops
 from maxwell.batch.core.follow_ups import after_verdict, followed_up, is_repeated
@@ -369,13 +369,30 @@ class Batch:
                 yield index, result
 
     def revise(self, index: int, old: TaskResult, new: TaskResult, queued: TaskResult) -> None:
-        """Replaces a failed task's result with `queued`, or with `new` if no job can follow."""
+        """Replaces an ended task's result with `queued`, or with `new` if no job can follow."""
         new = self._queued_if_possible(index, new, queued)
-        self.cursor.remove_failure(index, None, old)
+        if old.outcome == "succeeded":
+            self.cursor.succeeded -= 1
+        else:
+            self.cursor.remove_failure(index, None, old)
         self.cursor.change_steps(old, new)
         self.cursor.count(index, None, new)
         self.replace_result(index, old, new)
         self._agenda.add(index, new)
+
+    def take_back_credit(self, index: int, reason: str) -> bool:
+        """Withdraws a success or a grade that an ended task has got in this run, if it has one."""
+        old = self.result(index)
+        if index in self.cursor.active or old.outcome not in ("succeeded", "failed"):
+            return False
+        attempt = old.history[-1]
+        if attempt.work is None or not (attempt.verdict == "solved" or attempt.grade):
+            return False
+        new = with_attempt(old, unjudged(attempt, reason))
+        self.revise(index, old, new, new)
+        if self.cursor.curve:
+            self.cursor.curve = rebuilt_curve(self.results.all().values())
+        return True
 
     def _apply_stop_rules(self, exited: Process | None, result: TaskResult) -> None:
         blocker = blocker_of(exited) if self.template.heeds_blockers else ""

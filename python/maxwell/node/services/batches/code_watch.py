@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.batch.core.batch import Batch
-    from maxwell.batch.core.versions import Code, Digests, TrackedCode
+    from maxwell.batch.core.versions import Code, Digests, Leftover, TrackedCode
     from maxwell.batch.task_inputs import Rows
     from maxwell.config import ProcessConfig
     from maxwell.records.api.models import Process
@@ -106,11 +106,16 @@ class CodeWatch:
         """Returns the name of a file without which a job cannot judge an earlier attempt."""
         return lost_output(self._outputs, job)
 
-    def after_command(self, job: ProcessConfig, *, has_answered: bool) -> None:
-        """Looks for a leftover; see `LeftoverWatch.after_command`."""
-        self._leftovers.after_command(job, has_answered=has_answered)
+    def after_command(self, job: ProcessConfig, *, has_answered: bool) -> bool:
+        """Looks for leftovers, and returns whether earlier tasks may have lost their verdicts."""
+        earlier = self._leftovers.after_command(job, has_answered=has_answered)
+        for one in earlier:
+            leftover = self._leftovers.found[one.index]
+            if self._core.take_back_credit(one.index, describe(leftover, one)):
+                self._note_withheld(leftover)
         if len(self._leftovers.found) <= _LEFTOVERS_SAVED_AT_ONCE_MAX:
             self._save_leftovers()
+        return bool(earlier)
 
     def before_judge(self, job: ProcessConfig) -> None:
         """Checks for edits that a job's command may have seen or made, before its judge starts."""
@@ -180,12 +185,16 @@ class CodeWatch:
 
     def _credited_leftover(self, job: ProcessConfig, judging: Judging) -> str:
         """Returns why a judge's acceptance or grade may be for an older file; otherwise ""."""
-        code, leftover = self._core.template.code, self._leftovers.seen_by_judge(job)
-        if not (code and leftover and (judging.is_accepted or judging.grade)):
+        leftover = self._leftovers.seen_by_judge(job)
+        if not (leftover and (judging.is_accepted or judging.grade)):
             return ""
-        self._update(code.with_work([leftover.path]))  # Its deletion must not count as an edit.
-        self._save_leftovers()
+        self._note_withheld(leftover)
         return describe(leftover, job)
+
+    def _note_withheld(self, leftover: Leftover) -> None:
+        if code := self._core.template.code:  # The file's deletion must not count as an edit.
+            self._update(code.with_work([leftover.path]))
+        self._save_leftovers()
 
     def _save_leftovers(self) -> None:
         if (code := self._core.template.code) and code.leftovers != self._leftovers.found:

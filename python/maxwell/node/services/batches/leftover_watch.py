@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.batch.core.versions import Leftover
 from maxwell.batch.directories.shared_files import note_work
@@ -19,9 +19,14 @@ from maxwell.runtimes.command.judge_only import real
 from maxwell.runtimes.command.own_files.ownership import Ownership
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from maxwell.batch.core.batch import Batch
     from maxwell.config import ProcessConfig
     from maxwell.node.services.batches.output_places import OutputPlace, TaskFiles
+
+_DOUBTFUL_MAX: Final = 200
+"""If so many attempts have left their files alone, the files are inputs."""
 
 
 class _Start(NamedTuple):
@@ -29,6 +34,14 @@ class _Start(NamedTuple):
 
     ownership: Ownership
     states: dict[str, tuple[int, ...]]
+
+
+class _End(NamedTuple):
+    """What a finished command has done."""
+
+    start: _Start
+    changed: set[str]
+    has_answered: bool
 
 
 class LeftoverWatch:
@@ -43,6 +56,8 @@ class LeftoverWatch:
         self._task_files = task_files
         self._places: list[OutputPlace] | None = None
         self._starts: dict[int, _Start] = {}
+        self._doubtful: dict[int, _End] = {}
+        """The tasks with an old file at a place that a later attempt may yet show to be output."""
         self.found = dict(core.template.code.leftovers) if core.template.code else {}
 
     def before_command(self, job: ProcessConfig) -> None:
@@ -50,6 +65,7 @@ class LeftoverWatch:
             self._places = self._find_places(job)
         if not self._places:
             return
+        self._doubtful.pop(job.index, None)
         ownership = Ownership(job)
         states = {file: state_of(file) for one in self._places if (file := one.file_of(job.index))}
         existing = (place for place in self._places if states.get(place.file_of(job.index)))
@@ -57,25 +73,30 @@ class LeftoverWatch:
             states |= {file: state_of(file) for file in files_of_judge(ownership)}
         self._starts[job.index] = _Start(ownership, states)
 
-    def after_command(self, job: ProcessConfig, *, has_answered: bool) -> None:
-        """A command `has_answered` if it has succeeded and written to its standard output."""
+    def after_command(self, job: ProcessConfig, *, has_answered: bool) -> list[ProcessConfig]:
+        """Looks for a job's leftover. Returns the earlier jobs that turn out to have had one.
+
+        A command `has_answered` if it has succeeded and written to its standard output.
+        """
         self.found.pop(job.index, None)
         if (start := self._starts.pop(job.index, None)) is None:
-            return
-        ownership, states = start
-        changed = {file for file, state in states.items() if state_of(file) != state}
-        untouched: list[OutputPlace] = []
+            return []
+        changed = {file for file, state in start.states.items() if state_of(file) != state}
+        end = _End(start, changed, has_answered)
+        is_news = False
         for place in self._places or ():
-            if (file := place.file_of(job.index)) in changed and os.path.exists(file):
-                self._note_write(place, ownership)
-            elif states.get(file) and file not in changed:
-                untouched += [place] if place.is_output(job, has_answered=has_answered) else []
-        if not untouched or any(ownership.is_named_by_judge(Path(file)) for file in changed):
-            return
-        for place in untouched:
             file = place.file_of(job.index)
-            if ownership.is_named_by_judge(Path(file)) and real(file) not in ownership.command_code:
-                self.found[job.index] = Leftover(file, None if place.is_shared else _mtime_ns(file))
+            if not place.was_written and file in changed and os.path.exists(file):
+                place.was_written = True
+                if place.is_like_output and not place.is_shared:
+                    note_work(start.ownership.folder, [place.name])
+                    is_news = True
+        if not self._find_leftover(end) and len(self._doubtful) < _DOUBTFUL_MAX:
+            untouched = self._untouched(end)
+            if any(place.is_like_output and not place.was_written for place in untouched):
+                self._doubtful[job.index] = end
+        earlier = (one for one in self._doubtful.values() if one is not end) if is_news else ()
+        return [one.start.ownership.job for one in earlier if self._find_leftover(one)]
 
     def before_later_judge(self, job: ProcessConfig) -> None:
         """Forgets a leftover that the user has deleted. A judge may delete it after reading it."""
@@ -98,10 +119,27 @@ class LeftoverWatch:
         inputs = {(index, one.path) for index, one in self.found.items() if _is_touched(one)}
         return [one for one in places if all(one.file_of(index) != path for index, path in inputs)]
 
-    def _note_write(self, place: OutputPlace, ownership: Ownership) -> None:
-        if not place.was_written and place.is_like_output and not place.is_shared:
-            note_work(ownership.folder, [place.name])
-        place.was_written = True
+    def _find_leftover(self, end: _End) -> bool:
+        """Adds a command's leftover to `found`, and returns whether it has one."""
+        ownership = end.start.ownership
+        job, is_judged = ownership.job, ownership.is_named_by_judge
+        untouched = self._untouched(end)
+        outputs = [one for one in untouched if one.is_output(job, has_answered=end.has_answered)]
+        if not outputs or any(is_judged(Path(file)) for file in end.changed):
+            return False
+        for place in outputs:
+            file = place.file_of(job.index)
+            if is_judged(Path(file)) and real(file) not in ownership.command_code:
+                self.found[job.index] = Leftover(file, None if place.is_shared else _mtime_ns(file))
+                return True
+        return False
+
+    def _untouched(self, end: _End) -> Iterator[OutputPlace]:
+        """Yields the places where a task's file is still as its command found it."""
+        for place in self._places or ():
+            file = place.file_of(end.start.ownership.job.index)
+            if (state := end.start.states.get(file)) and state == state_of(file):
+                yield place
 
 
 def describe(leftover: Leftover, job: ProcessConfig) -> str:

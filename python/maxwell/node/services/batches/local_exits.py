@@ -21,8 +21,10 @@ class LocalExits:
     def after_command(self, config: ProcessConfig, *, has_answered: bool) -> None:
         """Notes that a job's command has ended, and has left work for its judge."""
         batch = self._registry.active.get(config.batch)
-        if batch is not None and config.index in batch.core.cursor.active:
-            self._registry.watch(batch).after_command(config, has_answered=has_answered)
+        if batch is None or config.index not in batch.core.cursor.active:
+            return
+        if self._registry.watch(batch).after_command(config, has_answered=has_answered):
+            self._registry.save(batch)
 
     def before_judge(self, config: ProcessConfig) -> None:
         """Notes that a job's judge is next, after its command or after a shutdown."""
