@@ -8,7 +8,7 @@ from support import guests
 from support.conformance.deployment import cli
 from support.conformance.job import Job, toml_table
 from support.conformance.marks import also_in_vm, only
-from support.conformance.modes import DAEMON_MODES
+from support.conformance.modes import DAEMON_MODES, VM_SCALE_MIN
 from support.conformance.pausing import await_paused, pausable, status
 from support.conformance.steps import call_drawing, on_sigterm, sleep, spin
 from support.program import await_true
@@ -131,7 +131,8 @@ def test_drain_moves_a_paused_job(private_mode):
 @only(*DAEMON_MODES)
 @also_in_vm
 def test_top_up_runs_to_completion_within_energy_max(mode):
-    limits = {"funds": mode.joules(2), "energy_max": mode.joules(100)}
+    limit_j = max(100, 100 * mode.scale // VM_SCALE_MIN)  # More only if a VM's start costs more.
+    limits = {"funds": mode.joules(2), "energy_max": f"{limit_j}J"}
     job = Job([spin(0.8 * mode.scale)], top_up=True, services=(), **limits)
     assert mode.run(job).verify("finished").record["energy_uj"] > 4_000_000 * mode.scale
 

@@ -37,7 +37,7 @@ class _Start(NamedTuple):
 
 
 class _End(NamedTuple):
-    """What a finished command has done."""
+    """The files that a finished command has changed, and whether it has printed an answer."""
 
     start: _Start
     changed: set[str]
