@@ -17,7 +17,7 @@ FINGERPRINTS = {
     4: "c9c831a6ab405036",
     5: "8e00b95015359424",
     6: "1c39fa950e1905a3",
-    7: "6b851e75251eb762",
+    7: "d58d172a45cf5de8",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 

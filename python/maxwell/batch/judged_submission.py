@@ -26,13 +26,17 @@ from maxwell.runtimes.command.judge_only import list_files, real, tracking_repos
 from maxwell.runtimes.command.own_files.ownership import Ownership
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from maxwell.config.schema import ProcessConfig
     from maxwell.config.tasks import TaskTemplate
 
 
-def check_judged_job(job: ProcessConfig, tasks: TaskTemplate | None) -> list[str]:
+def check_judged_job(
+    job: ProcessConfig, tasks: TaskTemplate | None, first_row: Sequence[str] = ()
+) -> list[str]:
     """Returns warnings, or raises `ConfigError` as `check_judge` and `check_judge_columns` do."""
-    warnings = _check_files(job, tasks)
+    warnings = _check_files(job, tasks, first_row)
     if tasks is None:
         # A cluster's job arrives without a list, but with the variables of its task.
         if not dict(job.env).keys() >= {*map(variable_name, job.judge_only)}:
@@ -49,7 +53,7 @@ def check_judged_job(job: ProcessConfig, tasks: TaskTemplate | None) -> list[str
     return warnings
 
 
-def _check_files(job: ProcessConfig, tasks: TaskTemplate | None) -> list[str]:
+def _check_files(job: ProcessConfig, tasks: TaskTemplate | None, row: Sequence[str]) -> list[str]:
     if job.judge_folder is None:
         return []
     hint = f"give the job a directory of its own with {workdir_option(tasks)}"
@@ -62,7 +66,7 @@ def _check_files(job: ProcessConfig, tasks: TaskTemplate | None) -> list[str]:
         return warnings  # The node that has the carried directory checks the files.
     if tasks is not None:
         check_unshared(job, tasks)
-        check_not_overwritten(job, tasks)
+        check_not_overwritten(job, tasks, row)
     if job.attempts_folder or (job.confine and tasks and tasks.folder):
         _check_sandboxes(replace(job, folder=Path("/{task}")))
     elif job.confine and tasks:

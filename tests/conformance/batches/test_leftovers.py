@@ -95,6 +95,52 @@ def test_verdict_is_withdrawn_once_a_later_attempt_writes_there(project, options
     assert project.ran() == ["t1"] * len(step) + IDS
 
 
+@pytest.mark.parametrize("failing", ["t1", "t4"])
+def test_resumed_batch_gives_the_verdicts_of_an_undisturbed_one(run, failing):
+    leave("made", [failing])
+    words = write_agent(WRITES["unseen"], "print('gave up'); sys.exit()", failing)
+    run.start("--parallel=1", f"--tasks-max={1 if failing == 't1' else 3}", *words)
+
+    run.again("resume")
+
+    assert run.scores() == ["unscored" if name == failing else "solved" for name in IDS]
+
+
+def test_verdict_is_withdrawn_after_many_attempts_that_wrote_nothing(run):
+    names = [f"t{number}" for number in range(210)]
+    Path("tasks.csv").write_text("\n".join(["id", *names]))
+    leave("results", names)
+    agent = "echo no; test {id} != t209 || sed -i s/1/2/ results/{id}.txt"
+
+    run.start("--parallel=1", "--judge", "grep -q 42 results/{id}.txt", "--", "sh", "-c", agent)
+
+    assert run.scores() == ["unscored"] * 209 + ["solved"]
+
+
+@pytest.mark.parametrize("write", ["visibly", "unseen"])
+def test_judge_that_formats_the_leftover_gives_no_verdict_on_it(run, write):
+    leave("made", ["t1"])
+    judge, command, *agent = write_agent(WRITES[write], "print('gave up'); sys.exit()")
+    expected = ["unscored", "solved", "solved", "solved"]
+
+    run.start("--parallel=1", judge, f"sed -i 's/ //' made/{{id}}.txt; {command}", *agent)
+
+    assert run.scores() == expected
+    run.again("resume")
+    assert run.scores() == expected
+
+
+@pytest.mark.parametrize("write", ["visibly", "unseen"])
+def test_other_work_of_an_attempt_excuses_no_leftover(run, write):
+    leave("made", ["t1"])
+    failure = "open(name + '.notes', 'w'); sys.exit()"
+    judge, command, *agent = write_agent(WRITES[write], failure)
+
+    run.start("--parallel=1", judge, f"cat {{id}}.notes; {command}", *agent)
+
+    assert run.scores() == ["unscored", "solved", "solved", "solved"]
+
+
 def test_judge_may_join_the_parts_of_its_path(run):
     leave("results", IDS)
     _, _, *agent = write_agent(WRITES["joined"], "1 / 0", directory="results")

@@ -33,7 +33,7 @@ from maxwell.batch.core.verdicts import blocker_of
 from maxwell.records.exit_causes import Cancellation
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.results import TaskResults
@@ -112,8 +112,13 @@ class Batch:
 
     @property
     def has_next(self) -> bool:
-        """Whether a job is ready to start, and `parallel` leaves a slot for it."""
-        has_slot = len(self.cursor.active) < (self.config.parallel or 0)
+        """Whether a job is ready to start, and `parallel` leaves a slot for it.
+
+        Tasks that are known to write the same file for their judge take turns.
+        """
+        code = self.template.code
+        slot_count = 1 if code and code.seen.overwritten else self.config.parallel or 0
+        has_slot = len(self.cursor.active) < slot_count
         return has_slot and self.queued > 0 and self._has_ready_job()
 
     def _has_ready_job(self) -> bool:
@@ -380,19 +385,21 @@ class Batch:
         self.replace_result(index, old, new)
         self._agenda.add(index, new)
 
-    def take_back_credit(self, index: int, reason: str) -> bool:
-        """Withdraws a success or a grade that an ended task has got in this run, if it has one."""
-        old = self.result(index)
-        if index in self.cursor.active or old.outcome not in ("succeeded", "failed"):
-            return False
-        attempt = old.history[-1]
-        if attempt.work is None or not (attempt.verdict == "solved" or attempt.grade):
-            return False
-        new = with_attempt(old, unjudged(attempt, reason))
-        self.revise(index, old, new, new)
-        if self.cursor.curve:
+    def take_back_credit(self, reasons: Mapping[int, str]) -> list[int]:
+        """Withdraws the successes and grades of ended tasks. Returns the tasks that had one."""
+        credited: list[int] = []
+        for index, reason in reasons.items():
+            old = self.result(index)
+            if index in self.cursor.active or old.outcome not in ("succeeded", "failed"):
+                continue
+            attempt = old.history[-1]
+            if attempt.work is not None and (attempt.verdict == "solved" or attempt.grade):
+                new = with_attempt(old, unjudged(attempt, reason))
+                self.revise(index, old, new, new)
+                credited.append(index)
+        if credited and self.cursor.curve:
             self.cursor.curve = rebuilt_curve(self.results.all().values())
-        return True
+        return credited
 
     def _apply_stop_rules(self, exited: Process | None, result: TaskResult) -> None:
         blocker = blocker_of(exited) if self.template.heeds_blockers else ""

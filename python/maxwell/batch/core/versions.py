@@ -128,12 +128,29 @@ class Leftover(NamedTuple):
     """None if all tasks write that file, so that no later version is this attempt's either."""
 
 
+class SeenWork(msgspec.Struct, frozen=True, kw_only=True):
+    """What a batch's attempts have shown about the files in the directory that they share.
+
+    Attributes:
+        leftovers: by the index of the task.
+        suspects: the old files that are leftovers too, should another attempt write its own.
+        write_counts: how many attempts have written at each path, until that proves an output.
+        overwritten: a file that the judge reads and that each attempt replaces, if there is one.
+        last_task: the index of the task that may have replaced it last; 0 if that is unknown.
+    """
+
+    leftovers: dict[int, Leftover] = {}
+    suspects: Outputs = {}
+    write_counts: dict[str, int] = {}
+    overwritten: str = ""
+    last_task: int = 0
+
+
 class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
     """The code that a batch's jobs must run.
 
     Attributes:
         work: files that look like code or inputs, but that its jobs have turned out to write.
-        leftovers: by the index of the task.
         rewritten: the judge's files that changed before its first verdict, and so may be work.
         changed_env: the variables that a run which only judged has changed for the agent too.
     """
@@ -143,7 +160,7 @@ class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
     versions: BatchCode = BatchCode()
     work: frozenset[str] = frozenset()
     outputs: Outputs = {}
-    leftovers: dict[int, Leftover] = {}
+    seen: SeenWork = msgspec.field(default_factory=SeenWork)
     rewritten: frozenset[str] = frozenset()
     changed_env: tuple[str, ...] = ()
 

@@ -5,7 +5,7 @@ that these name, and a path's `shape` has `*` for each part that is unknown or d
 
 Unless attempts have their own directories, these are refused if jobs write what the judge reads:
     check_unshared          `out/{id}.txt` with `--vary model`, as all models have the same ID
-    check_not_overwritten   `answer.txt`, if tasks run at once
+    check_not_overwritten   `answer.txt`, if tasks run at once; `LeftoverWatch` finds other cases
     check_work_is_kept      `answer.txt`, if a new judge is to judge the attempts again
     check_no_earlier_work   `out/{id}.txt`, if an earlier batch has left such files
 """
@@ -18,6 +18,7 @@ import os
 import re
 import shlex
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -28,6 +29,7 @@ from maxwell.config.escalation import ATTEMPT
 from maxwell.config.tasks import VARIABLE_PREFIX, variable_name
 from maxwell.config.variants import changing_names
 from maxwell.errors import ConfigError
+from maxwell.records.function_command import function_of
 from maxwell.runtimes.command.judge_only import real
 from maxwell.runtimes.command.own_files.named_paths import (
     FILE_NAME,
@@ -41,7 +43,6 @@ from maxwell.runtimes.command.python_modules import read_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
-    from pathlib import Path
 
     from maxwell.config.schema import ProcessConfig
     from maxwell.config.tasks import TaskTemplate
@@ -49,6 +50,8 @@ if TYPE_CHECKING:
 _WORK_FILE: Final = "work"
 _PROJECT_FILE: Final = re.compile(r"README|requirements|package\b|main\.py")
 """Such a file may match `{id}.txt` or the like by chance."""
+_COLLECTION: Final = re.compile(r"cache|\.(db|jsonl|lock|log|ndjson|sqlite3?)$")
+_APPEND: Final = re.compile(r"""open\(.*["']a[bt+]*["']""")
 _SCRATCH: Final = re.compile(r"(^|/)\.?(cache|logs?|te?mp)/[^/]+$")
 
 
@@ -79,11 +82,16 @@ def check_unshared(job: ProcessConfig, tasks: TaskTemplate) -> None:
         raise ConfigError(f"judge: {problem}", code="MX1009", hint=hint)
 
 
-def check_not_overwritten(job: ProcessConfig, tasks: TaskTemplate) -> None:
-    """Raises `ConfigError` (MX1009) if a task could replace a file that another is judged on."""
+def check_not_overwritten(job: ProcessConfig, tasks: TaskTemplate, row: Sequence[str]) -> None:
+    """Raises `ConfigError` (MX1009) if a task could replace a file that another is judged on.
+
+    The `row` of the first task, if there is one, may ask for that file.
+    """
     if job.parallel == 1 or tasks.folder or job.attempts_folder:
         return
-    if name := _overwritten_file(_template_files(job, tasks)):
+    files = _template_files(job, tasks)
+    name = _overwritten_file(files) or _asked_file(_files_of_row(job, tasks, row) if row else files)
+    if name:
         raise ConfigError(
             f"judge: tasks that run at once would share {name}, and be judged on each other's work",
             code="MX1009",
@@ -92,11 +100,16 @@ def check_not_overwritten(job: ProcessConfig, tasks: TaskTemplate) -> None:
         )
 
 
-def check_work_is_kept(job: ProcessConfig, tasks: TaskTemplate) -> None:
-    """Raises `ConfigError` (MX1009) if a new judge would see only the last attempt's file."""
+def check_work_is_kept(job: ProcessConfig, tasks: TaskTemplate, overwritten: str) -> None:
+    """Raises `ConfigError` (MX1009) if a new judge would see only the last attempt's file.
+
+    The attempts may have shown that they have `overwritten` a file, although their code does not.
+    """
     if tasks.folder or job.attempts_folder:
         return
-    if name := _overwritten_file(_template_files(job, tasks)):
+    files = _template_files(job, tasks)
+    is_read = overwritten and files.is_named_by_judge(Path(overwritten))
+    if name := overwritten if is_read else _overwritten_file(files):
         raise ConfigError(
             f"judge: cannot judge the attempts again, because each has overwritten {name}",
             code="MX1009",
@@ -104,10 +117,37 @@ def check_work_is_kept(job: ProcessConfig, tasks: TaskTemplate) -> None:
         )
 
 
+def is_collection(name: str, files: Ownership) -> bool:
+    """Returns whether tasks seem to add to a file, so that they can share it."""
+    job, command = files.job, files.command_paths
+    if name in command.written or _COLLECTION.search(name):
+        return name not in command.replaced | command.copied
+    function = function_of(job.command)
+    code = map(Path, function.sources().files) if function else files.command_code
+    is_named = name in strings_of(job.command, command.read)
+    return is_named and any(_APPEND.search(read_text(one)) for one in code)
+
+
+def _asked_file(files: Ownership) -> str:
+    """Returns a missing file that the judge certainly opens, and that the job is told about."""
+    judge = files.judge_paths
+    names = [
+        name
+        for name in judge.opened - judge.written
+        if not (UNKNOWN.search(name) or os.path.lexists(files.folder / name))
+        if files.is_asked_for(name) and not is_collection(name, files)
+    ]
+    return "" if not names or _changes_directory(judge, files.judge_code) else min(names)
+
+
+def _changes_directory(paths: NamedPaths, code: Iterable[Path]) -> bool:
+    return "cd" in paths.programs or any("chdir(" in read_text(one) for one in code)
+
+
 def _overwritten_file(files: Ownership) -> str:
     """Returns a file that the judge reads and that every job replaces; empty if there is none."""
     command, judge = files.command_paths, files.judge_paths
-    if "cd" in command.programs or any("chdir(" in read_text(one) for one in files.command_code):
+    if _changes_directory(command, files.command_code):
         return ""
     read = {*judge.read, *(f"{module}.py" for module in judge.modules)} - judge.written
     shared = (name for name in read & command.replaced if not name.isdecimal())  # As in `>&2`.

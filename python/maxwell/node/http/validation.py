@@ -201,7 +201,8 @@ def _with_checked_judges(
     from maxwell.batch.judged_submission import check_judged_job
 
     jobs = (process for process in request.processes if process.index <= 1)  # One copy of each.
-    found = [text for job in jobs for text in check_judged_job(job, tasks)]
+    first_row = rows[0] if rows else ()
+    found = [text for job in jobs for text in check_judged_job(job, tasks, first_row)]
     if tasks is not None:
         check_no_earlier_work(request.processes[0], tasks, rows)
     return replace(request, warnings=(*request.warnings, *dict.fromkeys(found)))

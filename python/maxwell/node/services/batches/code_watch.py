@@ -3,7 +3,7 @@
 An edit of the agent or of the judge stops the batch, unless the judge has not been used yet. But
 jobs that share a directory may write files that look like code. Such a file is recorded as their
 *work*, and is no longer watched. `InputWatch` decides the same for prompts and other inputs, and
-`LeftoverWatch` finds old files that would pass for work.
+`LeftoverWatch` finds other files that would pass for an attempt's work.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from maxwell.batch.code_digests import file_digest, found_code
 from maxwell.batch.core.fair_chance import had_fair_chance
 from maxwell.batch.core.versions import describe_files
+from maxwell.batch.directories.shared_files import workdir_option
 from maxwell.node.services.batches.file_mentions import is_work
 from maxwell.node.services.batches.input_watch import (
     InputWatch,
@@ -27,7 +28,7 @@ from maxwell.node.services.batches.task_outputs import found_outputs, lost_outpu
 from maxwell.records.exit_causes import Cancellation
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from maxwell.batch.core.batch import Batch
     from maxwell.batch.core.versions import Code, Digests, Leftover, TrackedCode
@@ -95,6 +96,8 @@ class CodeWatch:
         if self._has_run_command(job):
             self._outputs.pop(job.index, None)
             self._leftovers.before_command(job)
+            if (code := self._core.template.code) and code.seen.last_task:
+                self._save_leftovers()
         else:
             self._leftovers.before_later_judge(job)
 
@@ -104,17 +107,16 @@ class CodeWatch:
 
     def lost_output(self, job: ProcessConfig) -> str:
         """Returns the name of a file without which a job cannot judge an earlier attempt."""
-        return lost_output(self._outputs, job)
+        return self._leftovers.overwritten_since(job) or lost_output(self._outputs, job)
 
     def after_command(self, job: ProcessConfig, *, has_answered: bool) -> bool:
         """Looks for leftovers, and returns whether earlier tasks may have lost their verdicts."""
         earlier = self._leftovers.after_command(job, has_answered=has_answered)
-        for one in earlier:
-            leftover = self._leftovers.found[one.index]
-            if self._core.take_back_credit(one.index, describe(leftover, one)):
-                self._note_withheld(leftover)
-        if len(self._leftovers.found) <= _LEFTOVERS_SAVED_AT_ONCE_MAX:
-            self._save_leftovers()
+        found = self._leftovers.found
+        reasons = {index: describe(found[index], job) for index in earlier or ()}
+        withheld = [found[index] for index in self._core.take_back_credit(reasons)]
+        if earlier is not None or self._leftovers.file_count <= _LEFTOVERS_SAVED_AT_ONCE_MAX:
+            self._save_leftovers(withheld)
         return bool(earlier)
 
     def before_judge(self, job: ProcessConfig) -> None:
@@ -127,8 +129,8 @@ class CodeWatch:
     def checked_exit(self, job: ProcessConfig, exited: Process) -> Process:
         """Returns a job's final status, without any verdict that an edit or a leftover has spoiled.
 
-        An edited judge also stops the batch. A failure of the command while a tracked file is
-        missing is a setback, so the attempt is repeated.
+        An edited judge also stops the batch, as does a file that jobs have shared. A failure of the
+        command while a tracked file is missing is a setback, so the attempt is repeated.
         """
         self._note_written_inputs(job)
         # A judge may have outlasted a restart of the node, which empties `_judging`.
@@ -137,6 +139,8 @@ class CodeWatch:
             self._note_agent_version(job)
         self._check_judge(job)
         self._judging.discard(job.index)
+        if (shared := self._leftovers.after_job(job)) and exited.judging:
+            return self._without_shared_work(exited, shared)
         if self._may_have_lacked_file(job, exited):
             exited = replace(exited, setback="lost_file")
         if not (judging := exited.judging) or not judging.has_verdict:
@@ -156,7 +160,7 @@ class CodeWatch:
         Also records each task's outputs.
         """
         self._note_written_inputs()
-        self._save_leftovers()
+        self._save_leftovers(is_final=True)
         template = self._core.template
         if (code := template.code) is None or not (shares_directory(self._core) or code.judge):
             return
@@ -188,17 +192,26 @@ class CodeWatch:
         leftover = self._leftovers.seen_by_judge(job)
         if not (leftover and (judging.is_accepted or judging.grade)):
             return ""
-        self._note_withheld(leftover)
+        self._save_leftovers([leftover])
         return describe(leftover, job)
 
-    def _note_withheld(self, leftover: Leftover) -> None:
-        if code := self._core.template.code:  # The file's deletion must not count as an edit.
-            self._update(code.with_work([leftover.path]))
+    def _without_shared_work(self, exited: Process, name: str) -> Process:
+        """Discards an attempt whose judge may have read another's file, and stops the batch."""
         self._save_leftovers()
+        reason = f"tasks that ran at once shared {name}"
+        option = workdir_option(self._core.template.tasks)
+        self._stop(f"{reason}; resume runs one at a time, unlike a new batch with {option}")
+        return replace(
+            exited, judging=None, outcome="killed", cause="run_ended", reason=reason, exit_code=None
+        )
 
-    def _save_leftovers(self) -> None:
-        if (code := self._core.template.code) and code.leftovers != self._leftovers.found:
-            self._update(replace(code, leftovers=dict(self._leftovers.found)))
+    def _save_leftovers(self, withheld: Sequence[Leftover] = (), *, is_final: bool = False) -> None:
+        """Records the files of `withheld` verdicts as work, so that their deletion is no edit."""
+        if (code := self._core.template.code) is None:
+            return
+        seen = self._leftovers.seen(is_final=is_final)
+        if withheld or seen != code.seen:
+            self._update(replace(code.with_work([one.path for one in withheld]), seen=seen))
 
     def _note_agent_version(self, job: ProcessConfig) -> None:
         """Records an edit of the agent as a version, as the job's answer may have come from it."""

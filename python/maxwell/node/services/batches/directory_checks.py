@@ -44,7 +44,9 @@ def check_unused(
     base, tasks = config.folder, request.tasks
     is_judged = bool(config.judge)
     if tasks is not None and next_run and not request.cluster_job and _replaces_verdicts(next_run):
-        check_work_is_kept(config, tasks)
+        record = store.record(config.name)
+        overwritten = record.code.seen.overwritten if record and record.code else ""
+        check_work_is_kept(config, tasks, overwritten)
     if base is None or tasks is None or not is_exclusive(tasks, is_judged=is_judged):
         return
     # For `{id}/src`, `varying` is `{id}` and `below` is `src`. The records of both levels count.

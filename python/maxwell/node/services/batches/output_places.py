@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from dataclasses import dataclass
 from itertools import islice, product
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from maxwell.batch.named_inputs import named_directories
+from maxwell.batch.directories.shared_files import is_collection
+from maxwell.batch.named_inputs import is_prompt, named_directories
 from maxwell.node.services.batches.file_mentions import is_told
 from maxwell.records.function_command import function_of
 from maxwell.runtimes.command.own_files.named_paths import (
@@ -35,6 +37,8 @@ type TaskFiles = Mapping[TaskPath, Mapping[int, str]]
 _OUTPUT_NAME: Final = re.compile(rf"(^|/)({WORK_NAME.pattern}|(answer|pred)s?\b)")
 _LOOKUPS_MAX: Final = 200
 """The limit on each kind of path that is looked up around a job."""
+_PROMPTS_MAX: Final = 10
+"""Each task may have its own, but they name the same shared file."""
 
 
 @dataclass(kw_only=True)
@@ -47,7 +51,8 @@ class OutputPlace:
         is_sparse: whether only some tasks had a file when the run began.
         is_named: whether the agent spells it.
         is_visibly_written: whether the agent's code writes it.
-        was_written: whether an attempt of this run has.
+        is_replaceable: whether the agent names a shared file, and does not seem to add to it.
+        write_count: how many attempts of this batch have written it, if that is a sign.
     """
 
     name: str
@@ -55,7 +60,8 @@ class OutputPlace:
     is_sparse: bool = False
     is_named: bool
     is_visibly_written: bool
-    was_written: bool = False
+    is_replaceable: bool = False
+    write_count: int = 0
 
     @property
     def is_shared(self) -> bool:
@@ -69,12 +75,25 @@ class OutputPlace:
     def is_like_output(self) -> bool:
         return self.has_output_name or self.is_sparse
 
+    @property
+    def may_prove_output(self) -> bool:
+        return self.is_like_output or self.is_replaceable
+
+    @property
+    def was_written(self) -> bool:
+        """Whether attempts have proved it an output. One may also fetch a file for all others."""
+        return self.write_count >= (2 if self.is_shared and not self.has_output_name else 1)
+
+    @property
+    def is_certain_output(self) -> bool:
+        return self.was_written or (self.is_visibly_written and self.is_like_output)
+
     def file_of(self, index: int) -> str:
         return self.files if isinstance(self.files, str) else self.files.get(index, "")
 
     def is_output(self, job: ProcessConfig, *, has_answered: bool) -> bool:
         """No sign is enough alone, as an agent may also read inputs, edit them or keep a cache."""
-        if self.was_written and self.is_like_output:
+        if self.was_written:
             return True
         sign_count = self.has_output_name + self.is_sparse + (not has_answered)
         if self.is_visibly_written:
@@ -87,13 +106,12 @@ def output_places(
 ) -> list[OutputPlace]:
     """Returns a batch's places, given the `ownership` of any of its jobs.
 
-    A file that all tasks share counts only if they run one at a time, which shows who wrote it.
+    Nothing shows which of the tasks that run at once has added to a file that all of them share.
     """
     places = [*_task_places(ownership, agent, task_files)]
-    if is_serial:
-        own = {place.file_of(ownership.job.index) for place in places}
-        shared = (place for place in _shared_places(ownership) if place.files not in own)
-        places += islice(shared, _LOOKUPS_MAX)
+    own = {place.file_of(ownership.job.index) for place in places}
+    shared = (place for place in _shared_places(ownership, agent) if place.files not in own)
+    places += islice((place for place in shared if is_serial or place.is_replaceable), _LOOKUPS_MAX)
     return [place for place in places if not is_answer_key(place.name)]
 
 
@@ -128,17 +146,32 @@ def _task_places(ownership: Ownership, agent: Code, task_files: TaskFiles) -> It
             )
 
 
-def _shared_places(ownership: Ownership) -> Iterator[OutputPlace]:
+def _shared_places(ownership: Ownership, agent: Code) -> Iterator[OutputPlace]:
+    """Under a neutral name, a file is visibly written, or asked for in a sentence."""
     job, command = ownership.job, ownership.command_paths
     named = {*map(os.path.normpath, strings_of(job.command, command.mentioned))}
+    arguments = {*map(os.path.normpath, command.read)}
     replaced = {*map(os.path.normpath, command.replaced)}
-    names = {*map(str, ownership.named_by_judge)}
-    names -= {*map(os.path.normpath, ownership.judge_paths.written)}
-    for name in sorted(filter(FILE_NAME.fullmatch, names)):
-        if name in replaced or _OUTPUT_NAME.search(name):
+    prompts = [*islice(filter(is_prompt, agent.inputs), _PROMPTS_MAX)]
+    for name in sorted(_fixed_files_of_judge(ownership)):
+        file = os.path.normpath(os.path.join(job.folder or ownership.folder, name))
+        is_told_about = is_told(file, job, prompts)
+        is_asked_for = is_told_about and not (name in arguments or is_prompt(name))
+        if is_asked_for or name in replaced or _OUTPUT_NAME.search(name):
+            is_named = is_told_about or name in named
             yield OutputPlace(
                 name=name,
-                files=os.path.normpath(os.path.join(job.folder or ownership.folder, name)),
-                is_named=name in named,
+                files=file,
+                is_named=is_named,
                 is_visibly_written=name in replaced,
+                is_replaceable=is_named and not is_collection(name, ownership),
             )
+
+
+def _fixed_files_of_judge(ownership: Ownership) -> set[str]:
+    """Returns the files that a judge names alike for every task, and does not write."""
+    judge = ownership.judge_paths
+    modules = (f"{name}.py" for name in judge.modules - sys.stdlib_module_names)
+    names = map(without_base, (*strings_of(ownership.job.judge, judge.read), *modules))
+    files = {*map(os.path.normpath, filter(FILE_NAME.fullmatch, names))}
+    return files.difference(map(os.path.normpath, judge.written))

@@ -24,7 +24,8 @@ def found_outputs(found: FoundCode, code: TrackedCode, tasks: TaskTemplate, rows
     """Returns the tasks' own files that exist now, and that are no inputs or leftovers."""
     if found.judge is None or code.judge is None:
         return {}
-    older = {*code.agent.inputs, *code.judge.inputs, *(one.path for one in code.leftovers.values())}
+    leftovers = (one.path for one in code.seen.leftovers.values())
+    older = {*code.agent.inputs, *code.judge.inputs, *leftovers}
     outputs: Outputs = {}
     for spelled in sorted(found.agent.task_paths | found.judge.task_paths):
         for index, path in files_by_task(spelled, tasks, rows()).items():

@@ -55,9 +55,10 @@ class NamedPaths:
 
     Attributes:
         read: every possible path, except a shell's outputs. Most are only arguments or strings.
-        opened: the paths that it certainly uses as files, as in `cat a` or `< a`.
+        opened: the paths that it certainly uses as files, as in `cat a`, `< a` or `open("a")`.
         written: the paths that it visibly writes, as in `>> a`, `cp b a` or `open("a", "w")`.
         replaced: the written paths whose old contents it discards, as in `> a`.
+        copied: those that it copies or moves to, which may be directories.
         modules: the top-level Python modules that it imports.
         programs: the programs that its shell commands start.
         mentioned: the files in all of its text, also in a sentence such as a prompt.
@@ -71,6 +72,7 @@ class NamedPaths:
         self.opened: set[str] = set()
         self.written: set[str] = set()
         self.replaced: set[str] = set()
+        self.copied: set[str] = set()
         self.modules: set[str] = set()
         self.programs: set[str] = set()
         self.mentioned: set[str] = set()
@@ -85,6 +87,7 @@ class NamedPaths:
         self.opened |= other.opened
         self.written |= other.written
         self.replaced |= other.replaced
+        self.copied |= other.copied
         self.modules |= other.modules
         self.programs |= other.programs
         self.mentioned |= other.mentioned
@@ -151,6 +154,7 @@ class NamedPaths:
         elif name in {"cp", "mv"}:
             self._add(operands[:-1])
             self.written.update(operands[-1:])
+            self.copied.update(operands[-1:])
         elif _TAKES_PATTERN.fullmatch(name):
             has_pattern_file = any(re.fullmatch(r"-\w*f", word) for word in arguments)
             has_values = any(re.fullmatch(r"-\w*[emvABC]|--arg\w*", word) for word in arguments)
@@ -189,6 +193,11 @@ class NamedPaths:
                 case ast.Call() if target := _string(_written_by(node)):
                     self.written.add(target)
                     self.replaced.update([target] if _written_by(node, modes="w") else ())
+                case (
+                    ast.Call(func=ast.Name(id="open"), args=[path, *_])
+                    | ast.Call(func=ast.Attribute(value=path, attr="read_text" | "read_bytes"))
+                ):
+                    self.opened.update(filter(None, [_string(path)]))
                 case _:
                     pass
             pending += ast.iter_child_nodes(node)
