@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from maxwell.batch.directories.shared_files import (
+    check_imports_work,
     check_not_overwritten,
     check_unshared,
     workdir_option,
@@ -67,6 +68,7 @@ def _check_files(job: ProcessConfig, tasks: TaskTemplate | None, row: Sequence[s
     if tasks is not None:
         check_unshared(job, tasks)
         check_not_overwritten(job, tasks, row)
+        check_imports_work(job, tasks, row)
     if job.attempts_folder or (job.confine and tasks and tasks.folder):
         _check_sandboxes(replace(job, folder=Path("/{task}")))
     elif job.confine and tasks:

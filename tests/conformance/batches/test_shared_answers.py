@@ -172,3 +172,43 @@ def test_judge_may_save_the_answer_in_the_file_that_the_prompt_names(run):
     run.start("--parallel=1", *judge, "--", "echo", "print the text of solution.py")
 
     assert run.scores() == ["solved"] * 4
+
+
+def test_tasks_cannot_share_an_answer_by_appending_it(run):
+    done = run.start("--judge", "grep -q 42 answer.txt", "--", "sh", "-c", "echo 42 >> answer.txt")
+
+    assert (done.code, "would share answer.txt" in done.err) == (2, True), done.err
+
+
+def test_judge_imports_no_bytecode_of_the_task_before(run):
+    """Python takes a module of the same size and second for unchanged."""
+    Path("check.py").write_text("import solution\nassert solution.TASK == 't1'")
+    agent = "echo TASK = \\'{id}\\' > solution.py; touch -d @1000 solution.py"
+    judge = f"env -u PYTHONDONTWRITEBYTECODE {sys.executable} check.py"
+
+    run.start("--parallel=1", "--judge", judge, "--", "sh", "-c", agent)
+
+    assert run.scores() == ["solved", "unsolved", "unsolved", "unsolved"]
+
+
+@pytest.mark.parametrize("judge", ["test_it.py", "-m pytest -q {project}/test_it.py"])
+def test_judge_that_would_import_the_solution_of_a_trial_is_refused(run, judge):
+    Path("solution.py").write_text("ANSWER = 42")
+    Path("test_it.py").write_text("import solution\ndef test(): assert solution.ANSWER == 42")
+    judge = f"{sys.executable} {judge.format(project=Path.cwd())}"
+
+    done = run.start("--workdir=work/{id}", "--judge", judge, *agent("write solution.py"))
+
+    assert (done.code, f"would import {Path.cwd()}/solution.py" in done.err) == (2, True), done.err
+
+
+def test_judge_may_import_the_solution_from_the_directory_of_its_task(run):
+    Path("solution.py").write_text("TASK = 't1'")
+    Path("check.py").write_text(
+        "import sys\nsys.path.insert(0, '.')\nimport solution\nassert solution.TASK == 't1'"
+    )
+    agent = ("sh", "-c", "echo TASK = \\'{id}\\' > solution.py")
+
+    run.start("--workdir=work/{id}", "--judge", f"{sys.executable} check.py", "--", *agent)
+
+    assert run.scores() == ["solved", "unsolved", "unsolved", "unsolved"]

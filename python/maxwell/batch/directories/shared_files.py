@@ -8,6 +8,9 @@ Unless attempts have their own directories, these are refused if jobs write what
     check_not_overwritten   `answer.txt`, if tasks run at once; `LeftoverWatch` finds other cases
     check_work_is_kept      `answer.txt`, if a new judge is to judge the attempts again
     check_no_earlier_work   `out/{id}.txt`, if an earlier batch has left such files
+
+With directories of their own, `check_imports_work` refuses a judge that would import the
+project's `solution.py`.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ from maxwell.runtimes.command.own_files.named_paths import (
     is_answer_key,
     shape,
 )
-from maxwell.runtimes.command.own_files.ownership import Ownership, strings_of
+from maxwell.runtimes.command.own_files.ownership import TEST_RUNNER, Ownership, strings_of
 from maxwell.runtimes.command.python_modules import read_text
 
 if TYPE_CHECKING:
@@ -51,6 +54,7 @@ _WORK_FILE: Final = "work"
 _PROJECT_FILE: Final = re.compile(r"README|requirements|package\b|main\.py")
 """Such a file may match `{id}.txt` or the like by chance."""
 _COLLECTION: Final = re.compile(r"cache|\.(db|jsonl|lock|log|ndjson|sqlite3?)$")
+_ONE_ANSWER: Final = re.compile(r"(^|/)(answer|solution)\.\w+$")
 _APPEND: Final = re.compile(r"""open\(.*["']a[bt+]*["']""")
 _SCRATCH: Final = re.compile(r"(^|/)\.?(cache|logs?|te?mp)/[^/]+$")
 
@@ -117,9 +121,33 @@ def check_work_is_kept(job: ProcessConfig, tasks: TaskTemplate, overwritten: str
         )
 
 
+def check_imports_work(job: ProcessConfig, tasks: TaskTemplate, row: Sequence[str]) -> None:
+    """Raises `ConfigError` (MX1015) if a module beside the judge would hide each attempt's own.
+
+    A trial by hand leaves such a file. A sandbox shows the attempt's in its place.
+    """
+    if not tasks.folder or job.confine or job.vm:
+        return
+    files = _files_of_row(job, tasks, row) if row else _template_files(job, tasks)
+    judge, home = files.judge_paths, files.judge_home
+    imported = {f"{module}.py" for module in judge.modules} - judge.read
+    old = sorted(home / name for name in imported if (home / name).exists() and name in files.work)
+    if not old or any("sys.path.insert" in read_text(one) for one in files.judge_code):
+        return
+    if TEST_RUNNER.search(job.judge) and not re.search(rf"{re.escape(str(home))}|\.\./", job.judge):
+        return  # It runs the tests in the attempt's directory.
+    raise ConfigError(
+        f"judge: it would import {old[0]} instead of the file that each attempt writes",
+        code="MX1015",
+        hint="move that file away, and put `PYTHONPATH=.` before the judge's command",
+    )
+
+
 def is_collection(name: str, files: Ownership) -> bool:
     """Returns whether tasks seem to add to a file, so that they can share it."""
     job, command = files.job, files.command_paths
+    if _ONE_ANSWER.search(name):
+        return False
     if name in command.written or _COLLECTION.search(name):
         return name not in command.replaced | command.copied
     function = function_of(job.command)

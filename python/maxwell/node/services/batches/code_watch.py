@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from maxwell.batch.code_digests import file_digest, found_code
 from maxwell.batch.core.fair_chance import had_fair_chance
 from maxwell.batch.core.versions import describe_files
+from maxwell.batch.directories.bytecode import remove_stale_bytecode
 from maxwell.batch.directories.shared_files import workdir_option
 from maxwell.node.services.batches.file_mentions import is_work
 from maxwell.node.services.batches.input_watch import (
@@ -125,6 +126,8 @@ class CodeWatch:
         self._note_agent_version(job)
         self._check_judge(job)
         self._judging.add(job.index)
+        if job.folder is not None:
+            remove_stale_bytecode(job.folder)
 
     def checked_exit(self, job: ProcessConfig, exited: Process) -> Process:
         """Returns a job's final status, without any verdict that an edit or a leftover has spoiled.
