@@ -174,6 +174,18 @@ def test_judge_may_save_the_answer_in_the_file_that_the_prompt_names(run):
     assert run.scores() == ["solved"] * 4
 
 
+def test_tests_of_each_task_may_show_that_all_share_a_file(run):
+    for name in IDS:
+        Path(f"check_{name}.py").write_text("assert '42' in open('code.txt').read()")
+    Path("code.txt").write_text("41")
+    Path("together").touch()
+    judge = ("--judge", f"{sys.executable} check_{{id}}.py")
+
+    done = run.start("--parallel=4", "--repeat=2", *judge, *agent("write to code.txt"))
+
+    assert ("solved" in run.scores(), "shared code.txt" in done.err) == (False, True)
+
+
 def test_tasks_cannot_share_an_answer_by_appending_it(run):
     done = run.start("--judge", "grep -q 42 answer.txt", "--", "sh", "-c", "echo 42 >> answer.txt")
 

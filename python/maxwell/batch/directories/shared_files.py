@@ -94,7 +94,7 @@ def check_not_overwritten(job: ProcessConfig, tasks: TaskTemplate, row: Sequence
     if job.parallel == 1 or tasks.folder or job.attempts_folder:
         return
     files = _template_files(job, tasks)
-    name = _overwritten_file(files) or _asked_file(_files_of_row(job, tasks, row) if row else files)
+    name = _overwritten_file(files) or _asked_file(files_of_row(job, tasks, row) if row else files)
     if name:
         raise ConfigError(
             f"judge: tasks that run at once would share {name}, and be judged on each other's work",
@@ -128,7 +128,7 @@ def check_imports_work(job: ProcessConfig, tasks: TaskTemplate, row: Sequence[st
     """
     if not tasks.folder or job.confine or job.vm:
         return
-    files = _files_of_row(job, tasks, row) if row else _template_files(job, tasks)
+    files = files_of_row(job, tasks, row) if row else _template_files(job, tasks)
     judge, home = files.judge_paths, files.judge_home
     imported = {f"{module}.py" for module in judge.modules} - judge.read
     old = sorted(home / name for name in imported if (home / name).exists() and name in files.work)
@@ -199,7 +199,7 @@ def check_no_earlier_work(
     notes = files.folder / RECORDS_DIR / _WORK_FILE
     known = read_text(notes).splitlines()
     noted: list[str] = []
-    for name in sorted({*_judged_paths(files, _files_of_row(job, tasks, rows[0]))}):
+    for name in sorted({*_judged_paths(files, files_of_row(job, tasks, rows[0]))}):
         if shape(name) == "*" or is_answer_key(name):
             continue
         exists = any(_existing(name, files))
@@ -238,10 +238,11 @@ def _judged_paths(files: Ownership, of_row: Ownership) -> Iterator[str]:
 
 def _template_files(job: ProcessConfig, tasks: TaskTemplate) -> Ownership:
     """Returns the paths that any task names, with `{column}` in place of each of its values."""
-    return _files_of_row(job, tasks, [f"{{{column}}}" for column in tasks.columns])
+    return files_of_row(job, tasks, [f"{{{column}}}" for column in tasks.columns])
 
 
-def _files_of_row(job: ProcessConfig, tasks: TaskTemplate, row: Sequence[str]) -> Ownership:
+def files_of_row(job: ProcessConfig, tasks: TaskTemplate, row: Sequence[str]) -> Ownership:
+    """Returns the paths that a job would name if it had the values of a `row`."""
     return Ownership(replace(job, env=tuple(tasks.environment(dict(job.env), row).items())))
 
 

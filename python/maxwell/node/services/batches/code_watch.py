@@ -76,7 +76,7 @@ class CodeWatch:
         self._judge_edit = ""
         """Why no further verdict of this run counts, even if the edit is reverted."""
         self._inputs = InputWatch(core, rows)
-        self._leftovers = LeftoverWatch(core, self._inputs.task_files)
+        self._leftovers = LeftoverWatch(core, rows, self._inputs.task_files)
         self._outputs = dict(core.template.code.outputs) if core.template.code else {}
         """Those of earlier runs, for the tasks whose command has not run again."""
 

@@ -8,18 +8,21 @@ that a file is a *leftover*. Tasks that run at once may also replace each other'
 from __future__ import annotations
 
 import os
+from collections import deque
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from maxwell.batch.core.versions import Leftover, SeenWork
-from maxwell.batch.directories.shared_files import note_work
+from maxwell.batch.directories.shared_files import files_of_row, note_work
 from maxwell.node.services.batches.input_watch import shares_directory, state_of
-from maxwell.node.services.batches.output_places import files_of_judge, output_places
+from maxwell.node.services.batches.output_places import files_of_judge, is_in_common, output_places
 from maxwell.runtimes.command.judge_only import real
 from maxwell.runtimes.command.own_files.ownership import Ownership
 
 if TYPE_CHECKING:
     from maxwell.batch.core.batch import Batch
+    from maxwell.batch.task_inputs import Rows
     from maxwell.config import ProcessConfig
     from maxwell.node.services.batches.output_places import OutputPlace, TaskFiles
 
@@ -44,8 +47,9 @@ class LeftoverWatch:
         found: the leftover of each task whose last attempt had one.
     """
 
-    def __init__(self, core: Batch, task_files: TaskFiles) -> None:
+    def __init__(self, core: Batch, rows: Rows, task_files: TaskFiles) -> None:
         self._core = core
+        self._rows = rows
         self._task_files = task_files
         self._places: list[OutputPlace] | None = None
         self._starts: dict[int, _Start] = {}
@@ -149,6 +153,10 @@ class LeftoverWatch:
         config = self._core.config
         is_serial = 1 in (config.parallel, config.count)
         places = output_places(Ownership(job), code.agent, self._task_files, is_serial=is_serial)
+        if (tasks := self._core.template.tasks) and any(place.is_shared for place in places):
+            first_and_last = (*islice(self._rows(), 1), *deque(self._rows(), maxlen=1))
+            jobs = [files_of_row(job, tasks, row) for row in first_and_last]
+            places = [one for one in places if not one.is_shared or is_in_common(one, jobs)]
         for place in places:
             place.write_count = self._write_counts.get(place.name, 0)
         inputs = self._touched.items()

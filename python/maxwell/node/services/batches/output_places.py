@@ -24,7 +24,7 @@ from maxwell.runtimes.command.own_files.named_paths import (
 from maxwell.runtimes.command.own_files.ownership import WORK_NAME, strings_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
     from maxwell.batch.core.versions import Code
     from maxwell.batch.task_inputs import TaskPath
@@ -168,8 +168,13 @@ def _shared_places(ownership: Ownership, agent: Code) -> Iterator[OutputPlace]:
             )
 
 
+def is_in_common(place: OutputPlace, jobs: Iterable[Ownership]) -> bool:
+    """Each task may have tests of its own, which spell its own file."""
+    return all(place.name in _fixed_files_of_judge(one) for one in jobs)
+
+
 def _fixed_files_of_judge(ownership: Ownership) -> set[str]:
-    """Returns the files that a judge names alike for every task, and does not write."""
+    """Returns the files that a judge spells without placeholders, and does not write."""
     judge = ownership.judge_paths
     modules = (f"{name}.py" for name in judge.modules - sys.stdlib_module_names)
     names = map(without_base, (*strings_of(ownership.job.judge, judge.read), *modules))
