@@ -214,13 +214,16 @@ def test_judge_that_would_import_the_solution_of_a_trial_is_refused(run, judge):
     assert (done.code, f"would import {Path.cwd()}/solution.py" in done.err) == (2, True), done.err
 
 
-def test_judge_may_import_the_solution_from_the_directory_of_its_task(run):
+@pytest.mark.parametrize(
+    "judge", ["check.py", "-c 'import solution; assert solution.TASK[1] < \"2\"'"]
+)
+def test_judge_may_import_the_solution_from_the_directory_of_its_task(run, judge):
     Path("solution.py").write_text("TASK = 't1'")
     Path("check.py").write_text(
         "import sys\nsys.path.insert(0, '.')\nimport solution\nassert solution.TASK == 't1'"
     )
     agent = ("sh", "-c", "echo TASK = \\'{id}\\' > solution.py")
 
-    run.start("--workdir=work/{id}", "--judge", f"{sys.executable} check.py", "--", *agent)
+    run.start("--workdir=work/{id}", "--judge", f"{sys.executable} {judge}", "--", *agent)
 
     assert run.scores() == ["solved", "unsolved", "unsolved", "unsolved"]

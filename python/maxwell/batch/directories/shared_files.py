@@ -39,6 +39,7 @@ from maxwell.runtimes.command.own_files.named_paths import (
     UNKNOWN,
     NamedPaths,
     is_answer_key,
+    paths_of_code,
     shape,
 )
 from maxwell.runtimes.command.own_files.ownership import TEST_RUNNER, Ownership, strings_of
@@ -129,8 +130,9 @@ def check_imports_work(job: ProcessConfig, tasks: TaskTemplate, row: Sequence[st
     if not tasks.folder or job.confine or job.vm:
         return
     files = files_of_row(job, tasks, row) if row else _template_files(job, tasks)
-    judge, home = files.judge_paths, files.judge_home
-    imported = {f"{module}.py" for module in judge.modules} - judge.read
+    home = files.judge_home
+    modules = paths_of_code(files.own_judge_code).modules  # `python -c` looks in the attempt's.
+    imported = {f"{module}.py" for module in modules} - files.judge_paths.read
     old = sorted(home / name for name in imported if (home / name).exists() and name in files.work)
     if not old or any("sys.path.insert" in read_text(one) for one in files.judge_code):
         return
