@@ -129,7 +129,7 @@ class Leftover(NamedTuple):
 
 
 class SeenWork(msgspec.Struct, frozen=True, kw_only=True):
-    """What a batch's attempts have shown about the files in the directory that they share.
+    """The stored state of `LeftoverWatch`, which tracks the files in a batch's shared directory.
 
     Attributes:
         leftovers: by the index of the task.

@@ -108,7 +108,7 @@ def check_not_overwritten(job: ProcessConfig, tasks: TaskTemplate, row: Sequence
 def check_work_is_kept(job: ProcessConfig, tasks: TaskTemplate, overwritten: str) -> None:
     """Raises `ConfigError` (MX1009) if a new judge would see only the last attempt's file.
 
-    The attempts may have shown that they have `overwritten` a file, although their code does not.
+    `overwritten` is a file that the attempts were observed to replace, or empty.
     """
     if tasks.folder or job.attempts_folder:
         return

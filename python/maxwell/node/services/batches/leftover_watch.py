@@ -67,7 +67,7 @@ class LeftoverWatch:
         return len(self.found) + len(self._suspects)
 
     def seen(self, *, is_final: bool = False) -> SeenWork:
-        """Returns what a later run needs. The last task is certain only when this run has ended."""
+        """Returns the state to store. The last task is certain only when this run has ended."""
         return SeenWork(
             leftovers=dict(self.found),
             suspects=dict(self._suspects),
